@@ -16,14 +16,14 @@ LINTER_VERSION = 2.12.2
 LINTER ?= $(shell command -v golangci-lint || echo $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$(LINTER_VERSION))
 
 # The packages whose tests run concurrent code of the relay in their own process, and so get the race detector.
-RACE = ./checkpoint ./internal/base/progress ./internal/base/repeat ./relay/... ./replication/... ./sink
+RACE = ./checkpoint ./internal/base/progress ./internal/base/repeat ./internal/relay/... ./replication/... ./sink
 
 # All packages of the product.
 PRODUCT = $(filter-out $(shell $(GO) list ./internal/test/... ./internal/tools/... ./demo ./site),$(shell $(GO) list ./...))
 
 # The packages that depend on the version of Postgres.
-INTEGRATION = $(E2E) ./checkpoint ./decoder ./internal/postgres/... ./internal/store/... ./internal/test/simulation \
-	./migrations ./ops ./outbox ./relay/... ./replication
+INTEGRATION = $(E2E) ./checkpoint/... ./decoder ./internal/postgres/... ./internal/test/simulation \
+	./migrations ./internal/ops ./internal/outbox/... ./internal/relay/... ./replication
 
 # This suite takes longest, so it starts first.
 E2E = ./internal/test/e2e
@@ -113,11 +113,11 @@ test-inbox:
 
 ## test-ops: the operator's commands, the probes and the status page
 test-ops:
-	$(FULL) ./ops/... ./internal/cli/...
+	$(FULL) ./internal/ops/... ./internal/cli/...
 
 ## test-page: the status page, in a browser
 test-page:
-	$(FULL) -run '^TestPage' ./ops
+	$(FULL) -run '^TestPage' ./internal/ops
 
 ## test-monitoring: the metrics, alerts and dashboard, with Prometheus
 test-monitoring:
@@ -125,7 +125,7 @@ test-monitoring:
 
 ## test-costs: the packages with queries, and the tests of the relay that count pages, round trips, allocations or memory
 test-costs:
-	$(FULL) ./outbox ./migrations ./internal/postgres/... ./internal/store/...
+	$(FULL) ./checkpoint/... ./internal/outbox/... ./internal/postgres/... ./internal/relay/rowread ./migrations
 	$(FULL) -run 'CostFollows|Effort|RoundTrips|Allocations|FlatMemory|MemoryLimit|NotHeld|NotKept|KeepsNoEvent|Look(s|ed)Up|Swept|FewMarks|Analyzed' $(E2E)
 
 ## test-release: the archives and their reproducible build, the static binary, and the docs as a site
@@ -205,7 +205,7 @@ simulate-whole-%:
 
 ## simulate-any: the histories of the mode any alone
 simulate-any:
-	$(GO) test -count=1 -timeout 0 -v -run '^TestHistories$$' ./sink/internal/keyed
+	$(GO) test -count=1 -timeout 0 -v -run '^TestHistories$$' ./sink/keyed
 
 ## simulate-servers: the simulation's models of a stream and of a slot, held against real
 ## servers: the oldest and the newest nats-server, and POSTGRES_VERSION. SIMULATE_SEED
@@ -233,7 +233,7 @@ mutants-gate:
 lint:
 	GOOS=linux $(GO) vet ./...
 	GOOS=darwin $(GO) vet -gcflags='all=-N -l -dwarf=false' ./...
-	$(LINTER) run ./... ./ops/testdata/recorded
+	$(LINTER) run ./... ./internal/ops/testdata/recorded
 	cd inbox && $(GO) vet ./... && $(LINTER) run ./...
 	cd examples && $(GO) vet ./... && $(LINTER) run ./...
 
@@ -265,7 +265,7 @@ demo:
 
 ## pictures: those of the status page and the demo in docs
 pictures:
-	STATUS_PICTURES=$(CURDIR)/docs $(GO) test -tags full -count=1 -run '^TestPageTellsWhatIsWrong$$' ./ops
+	STATUS_PICTURES=$(CURDIR)/docs $(GO) test -tags full -count=1 -run '^TestPageTellsWhatIsWrong$$' ./internal/ops
 	$(GO) run ./internal/tools/pictures docs/demo.svg $(GO) run ./demo
 
 ## docs: the documentation as a site, with search, in dist/docs; `npx vitepress preview` there serves it

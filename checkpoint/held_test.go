@@ -6,8 +6,8 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/outbox/event"
 )
 
 // While a snapshot is held, by a backup, a prepared transaction or a standby's query, no

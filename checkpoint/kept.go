@@ -7,7 +7,7 @@ import (
 	"io"
 	"maps"
 
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 // writeKeptEvent writes a parked event as a JSON object with one member per column, which Postgres can store as jsonb. It

@@ -7,7 +7,7 @@ import (
 	"unicode/utf16"
 	"unicode/utf8"
 
-	"outbox-relay/internal/charset"
+	"outbox-relay/internal/postgres/charset"
 )
 
 // These limits for JSON values are well below those of Postgres's jsonb.

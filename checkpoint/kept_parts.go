@@ -9,8 +9,8 @@ import (
 	"unicode/utf8"
 
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/fault"
-	"outbox-relay/outbox/event"
 )
 
 // An argument of a statement is copied several times on its way to Postgres. To save memory, a large parked event is first sent

@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/outbox"
+	"outbox-relay/internal/outbox"
 )
 
 // Leftover is an outcome that waits to be written to its row, because the application holds the row locked

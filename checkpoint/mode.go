@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/base/route"
+	"outbox-relay/sink/route"
 )
 
 // The format of a checkpoint's row. A release refuses one that it doesn't know, rather than guess what the row means.

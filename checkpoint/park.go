@@ -7,10 +7,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
-	"outbox-relay/outbox/event"
 )
 
 // Parking is the result of parking an event by hand.

@@ -17,8 +17,8 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox/event"
 )
 
 var lsnForm = regexp.MustCompile(`^0*([0-9A-Fa-f]{1,8})/0*([0-9A-Fa-f]{1,8})$`)

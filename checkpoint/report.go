@@ -11,8 +11,8 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
 )
 
 // BatchState is the progress of the batch that is being published from the table, or was last.

@@ -5,8 +5,8 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/outbox"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/outbox"
 )
 
 // Each table has a statement of its own, and only the first one moves the checkpoint.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/outbox"
+	"outbox-relay/internal/outbox"
 )
 
 // testdata/advance.sql is what readers are shown: the statement that records stored and parked

@@ -16,10 +16,10 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/test/testenv"
 	"outbox-relay/internal/test/testenv/pgserver"
-	"outbox-relay/outbox"
-	"outbox-relay/outbox/event"
 )
 
 // bundle is a migrated database with a connection of the application.

@@ -24,8 +24,8 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/internal/rowversion"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/rowversion"
 )
 
 // Tracker is a tracker.Tracker of bounded size that goroutines share and can wait for. Methods without a

@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 // tracked is a tracker on the way of so many events at once: added, stored, and

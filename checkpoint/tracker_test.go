@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 func add(t *testing.T, tracker *checkpoint.Tracker, commit pglogrepl.LSN) uint64 {

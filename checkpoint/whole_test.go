@@ -6,8 +6,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/outbox/event"
 )
 
 // Postgres takes every event that is kept whole, whatever its payload and headers are: otherwise no relay could get past it.

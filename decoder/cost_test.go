@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"outbox-relay/decoder"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 // typical is an event as it comes out of the usual publication.

@@ -19,10 +19,10 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"outbox-relay/internal/charset"
-	"outbox-relay/internal/mapping/binding"
-	"outbox-relay/internal/rowversion"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/binding"
+	"outbox-relay/internal/event/rowversion"
+	"outbox-relay/internal/postgres/charset"
 )
 
 // Kind is what a message means to the outbox. It also says which fields of the Decoder are valid.

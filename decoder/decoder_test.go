@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/decoder"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/decoder"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 // FuzzDecode feeds a session: each message behind its length in two bytes. It

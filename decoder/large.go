@@ -7,7 +7,7 @@ import (
 	"encoding/hex"
 	"fmt"
 
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 // DecodeLarge is Decode for a message that may not fit in memory. It holds only values of the outbox's events: the small ones, and

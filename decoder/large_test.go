@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"outbox-relay/decoder"
-	"outbox-relay/internal/charset"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/postgres/charset"
 )
 
 type source struct{ rest []byte }

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"outbox-relay/decoder"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 // Events of several tables are numbered together, whatever other tables the publication has. The transaction in which a relay has

@@ -23,10 +23,10 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"outbox-relay/internal/charset"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/frame"
+	"outbox-relay/internal/postgres/charset"
+	"outbox-relay/replication/frame"
 	"outbox-relay/replication/pace"
 )
 

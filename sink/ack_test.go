@@ -12,7 +12,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/mapping/header"
+	"outbox-relay/internal/event/header"
 	"outbox-relay/sink/window"
 )
 

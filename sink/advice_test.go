@@ -7,8 +7,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/streamview"
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/sink/streamview"
 )
 
 // The remedy offers a change or a purge exactly if the server accepts it.

@@ -4,9 +4,9 @@ import (
 	"context"
 	"strings"
 
-	"outbox-relay/internal/base/route"
-	"outbox-relay/internal/streamview"
-	"outbox-relay/sink/internal/keyed"
+	"outbox-relay/sink/keyed"
+	"outbox-relay/sink/route"
+	"outbox-relay/sink/streamview"
 	"outbox-relay/sink/window"
 )
 

@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outbox-relay/internal/base/route"
-	"outbox-relay/internal/streamview"
-	"outbox-relay/sink/internal/keyed"
+	"outbox-relay/sink/keyed"
+	"outbox-relay/sink/route"
+	"outbox-relay/sink/streamview"
 )
 
 const (

@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"outbox-relay/internal/base/route"
-	"outbox-relay/internal/streamview"
-	"outbox-relay/outbox/event"
-	"outbox-relay/sink/internal/keyed"
+	"outbox-relay/internal/event"
+	"outbox-relay/sink/keyed"
+	"outbox-relay/sink/route"
+	"outbox-relay/sink/streamview"
 )
 
 // surveyEvery is how often known streams are read again, to notice deleted consumers. Until the relay notices, a stream with

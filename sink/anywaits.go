@@ -11,10 +11,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"outbox-relay/internal/base/quote"
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
-	"outbox-relay/sink/internal/keyed"
+	"outbox-relay/sink/keyed"
+	"outbox-relay/sink/route"
 	"outbox-relay/sink/window"
 )
 

@@ -17,10 +17,10 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/outbox/event"
+	"outbox-relay/sink/route"
 	"outbox-relay/sink/window"
 )
 

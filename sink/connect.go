@@ -37,10 +37,10 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/base/repeat"
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/streamview"
+	"outbox-relay/sink/route"
+	"outbox-relay/sink/streamview"
 	"outbox-relay/sink/window"
 )
 

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"outbox-relay/internal/base/quote"
-	"outbox-relay/internal/mapping/header"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/header"
 )
 
 // rowHeaders adds the row's own headers to the message.

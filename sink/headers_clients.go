@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"outbox-relay/internal/base/quote"
-	"outbox-relay/internal/mapping/header"
+	"outbox-relay/internal/event/header"
 )
 
 // isStatus reports whether this header can make clients mistake an event for a control message. nats.go does so only if the

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/mapping/header"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/header"
 )
 
 var plainByte = regexp.MustCompile(`^[A-Za-z0-9_-]$`)

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
 )
 

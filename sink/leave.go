@@ -17,9 +17,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
-	"outbox-relay/internal/streamview"
+	"outbox-relay/sink/route"
+	"outbox-relay/sink/streamview"
 )
 
 const (

@@ -3,9 +3,9 @@ package sink
 import (
 	"context"
 
-	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/fault"
-	"outbox-relay/outbox/event"
+	"outbox-relay/sink/route"
 	"outbox-relay/sink/window"
 )
 

@@ -15,9 +15,9 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"outbox-relay/internal/mapping/header"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/header"
 	"outbox-relay/internal/postgres/pgtime"
-	"outbox-relay/outbox/event"
 )
 
 // Token is one token of the subject: a literal, or the column whose value becomes the token. The other one

@@ -15,9 +15,9 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/nats-io/nats.go"
 
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/outbox/event"
 )
 
 var messageConfig = MessageConfig{

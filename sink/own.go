@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/streamview"
+	"outbox-relay/sink/streamview"
 )
 
 // ErrOwner says that the stream belongs to another relay.

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/fault"
-	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
 )
 

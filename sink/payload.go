@@ -5,7 +5,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 // maxPayload returns how large a message the server takes, in bytes, as far as is known.

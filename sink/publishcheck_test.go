@@ -8,8 +8,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"outbox-relay/internal/streamview"
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/sink/streamview"
 )
 
 // Checking the permission to publish must not deliver any message to subscribers.

@@ -12,7 +12,7 @@ import (
 
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/streamview"
+	"outbox-relay/sink/streamview"
 )
 
 const (

@@ -3,7 +3,7 @@ package sink
 import (
 	"context"
 
-	"outbox-relay/internal/base/route"
+	"outbox-relay/sink/route"
 	"outbox-relay/sink/window"
 )
 

@@ -3,7 +3,7 @@ package sink
 import (
 	"slices"
 
-	"outbox-relay/internal/base/route"
+	"outbox-relay/sink/route"
 )
 
 // sharedSubject returns the first of a stream's subjects that the relay never publishes on, or an empty string. Such a subject

@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
 )
 

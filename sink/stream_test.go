@@ -11,8 +11,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/sink/route"
 	"outbox-relay/sink/window"
 )
 

@@ -10,8 +10,8 @@ import (
 	"unicode/utf8"
 
 	"outbox-relay/internal/base/quote"
-	"outbox-relay/internal/base/route"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/sink/route"
 )
 
 // Subject returns the subject of the event's message; empty: it can't have one. It is for traces, and

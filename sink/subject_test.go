@@ -3,7 +3,7 @@ package sink
 import (
 	"testing"
 
-	"outbox-relay/internal/base/route"
+	"outbox-relay/sink/route"
 )
 
 func TestPatternOmitsTheAggregateID(t *testing.T) {

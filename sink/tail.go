@@ -22,10 +22,10 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
 
-	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/event/rowversion"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/rowversion"
-	"outbox-relay/internal/streamview"
+	"outbox-relay/sink/route"
+	"outbox-relay/sink/streamview"
 	"outbox-relay/sink/window"
 )
 

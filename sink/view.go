@@ -9,9 +9,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/streamview"
+	"outbox-relay/sink/route"
+	"outbox-relay/sink/streamview"
 )
 
 // View returns a reader of the configured stream for the operator's commands. It is valid until Close.

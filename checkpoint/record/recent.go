@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"outbox-relay/internal/base/seqset"
-	"outbox-relay/internal/rowversion"
+	"outbox-relay/internal/event/rowversion"
 )
 
 // Message says from which row one of the relay's messages was made.

@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/rowversion"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/rowversion"
 )
 
 // Outcome is what became of an event.

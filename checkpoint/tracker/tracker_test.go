@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 // model is the tracker as one would say it: all that ever happened, and sums

@@ -14,7 +14,7 @@ import (
 	"outbox-relay/internal/base/repeat"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/fault"
-	"outbox-relay/ops"
+	"outbox-relay/internal/ops"
 	"outbox-relay/replication"
 )
 

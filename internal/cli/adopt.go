@@ -6,9 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"outbox-relay/internal/adoption"
 	"outbox-relay/internal/config"
-	"outbox-relay/ops"
+	"outbox-relay/internal/ops"
+	"outbox-relay/internal/recovery/adoption"
 )
 
 // adoptDecisions are the flags of adopt that accept a harm. The last two can't be combined with any other.

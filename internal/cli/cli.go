@@ -14,7 +14,7 @@ import (
 	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
-	"outbox-relay/ops"
+	"outbox-relay/internal/ops"
 )
 
 // Exit codes. They are part of the contract: systemd units and scripts depend on them.

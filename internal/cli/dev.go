@@ -19,8 +19,8 @@ import (
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/cli/dev"
 	"outbox-relay/internal/config"
-	"outbox-relay/outbox"
-	"outbox-relay/relay"
+	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/relay"
 )
 
 func newDevCommand(build Build, std streams) *cobra.Command {

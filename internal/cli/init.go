@@ -21,7 +21,7 @@ import (
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/dial"
 	"outbox-relay/internal/inspect"
-	"outbox-relay/internal/inspect/readers"
+	"outbox-relay/internal/ops/readers"
 	"outbox-relay/internal/postgres"
 )
 

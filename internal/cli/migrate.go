@@ -12,15 +12,15 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/spf13/cobra"
 
+	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/internal/base/progress"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/dial"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/store/provenance"
 	"outbox-relay/migrations"
-	"outbox-relay/outbox"
 )
 
 func newMigrateCommand(std streams) *cobra.Command {

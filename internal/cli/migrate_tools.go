@@ -8,8 +8,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
 )
 
 // adviseOnSchemaTools says how to keep the application's schema tool away from a new installation. It fails no migration.

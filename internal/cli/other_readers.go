@@ -11,7 +11,7 @@ import (
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/dial"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/inspect/readers"
+	"outbox-relay/internal/ops/readers"
 	"outbox-relay/internal/postgres"
 )
 

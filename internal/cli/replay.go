@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"outbox-relay/internal/config"
-	"outbox-relay/ops"
+	"outbox-relay/internal/ops"
 )
 
 // newReplayCommand only reads the flags. ops.Admin.Replay checks which of them make sense together.

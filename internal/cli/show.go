@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"outbox-relay/internal/config"
-	"outbox-relay/ops"
+	"outbox-relay/internal/ops"
 )
 
 func newShowCommand(std streams) *cobra.Command {

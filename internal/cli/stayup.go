@@ -8,8 +8,8 @@ import (
 
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/config"
+	"outbox-relay/internal/ops"
 	"outbox-relay/internal/problem"
-	"outbox-relay/ops"
 )
 
 // recheckEvery is how often a relay that stays up checks an invalid configuration or an unusable HTTP address.

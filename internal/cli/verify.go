@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"outbox-relay/internal/config"
-	"outbox-relay/ops"
+	"outbox-relay/internal/ops"
 )
 
 func newVerifyCommand(std streams) *cobra.Command {

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"outbox-relay/internal/mapping/header"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/header"
 )
 
 // ColumnList is the value of OUTBOX_HEADER_COLUMNS or OUTBOX_PAYLOAD_COLUMNS.

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"outbox-relay/internal/mapping/header"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/header"
 	"outbox-relay/sink"
 )
 

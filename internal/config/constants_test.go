@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"outbox-relay/internal/base/quote"
-	"outbox-relay/internal/mapping/binding"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/binding"
 )
 
 func TestPayloadWithConstants(t *testing.T) {

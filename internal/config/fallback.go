@@ -6,8 +6,8 @@ import (
 
 	"github.com/kelseyhightower/envconfig"
 
-	"outbox-relay/outbox"
-	"outbox-relay/relay"
+	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/relay"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
 )

@@ -8,10 +8,10 @@ import (
 	"strings"
 	"time"
 
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres/pgtime"
-	"outbox-relay/outbox"
-	"outbox-relay/outbox/event"
-	"outbox-relay/relay"
+	"outbox-relay/internal/relay"
 )
 
 // readLayout reads how the table's columns make an event, and where the relay's objects are.

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 func TestAsIsDefaults(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 
 	"github.com/kelseyhightower/envconfig"
 
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres/dsn"
-	"outbox-relay/outbox"
 )
 
 // maxIdentifier is Postgres's limit for a name, in bytes. Postgres cuts a longer one without an error, so

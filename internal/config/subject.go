@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"outbox-relay/internal/base/quote"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 	"outbox-relay/sink"
 )
 

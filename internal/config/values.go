@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 	"outbox-relay/sink"
 )
 

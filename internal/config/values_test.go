@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
-	"outbox-relay/outbox/event"
 )
 
 func TestTable(t *testing.T) {

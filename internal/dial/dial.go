@@ -9,7 +9,7 @@ import (
 
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/dsn"
-	"outbox-relay/relay"
+	"outbox-relay/internal/relay"
 	"outbox-relay/replication"
 )
 

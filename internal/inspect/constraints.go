@@ -12,11 +12,11 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"outbox-relay/checkpoint/skipped"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/store/skipped"
-	"outbox-relay/outbox"
 )
 
 // rule is a CHECK constraint, or a column's type.

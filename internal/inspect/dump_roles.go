@@ -9,7 +9,7 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
-	"outbox-relay/outbox"
+	"outbox-relay/internal/outbox"
 )
 
 // This file finds the roles whose pg_dump fails only because of the relay's tables. pg_dump must read every table, and

@@ -8,8 +8,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
 )
 
 // TableCheck returns a *fault.Error if it finds a fault in one table, and another error if it can't read the table.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
 )
 
 // CheckEmptyBodies warns of pending rows without a payload. Before a first backfill, they are likely to be older than the trigger

@@ -3,13 +3,13 @@ package inspect
 import (
 	"cmp"
 
-	"outbox-relay/internal/mapping"
+	"outbox-relay/checkpoint/provenance"
+	"outbox-relay/checkpoint/tableset"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/pgtime"
-	"outbox-relay/internal/store/provenance"
-	"outbox-relay/internal/store/tableset"
-	"outbox-relay/outbox"
-	"outbox-relay/outbox/event"
 )
 
 // This file describes the kinds of rows that look pending and due only because the settings have changed. It is pure.

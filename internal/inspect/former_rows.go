@@ -10,11 +10,11 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/checkpoint/tableset"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/store/tableset"
-	"outbox-relay/outbox"
 )
 
 // This file finds rows that look pending and due only because the settings have changed. A start, a spare and doctor share it.

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
 )
 
 // CheckIndexes names the indexes that can slow down a table whose published rows are deleted. Its statistics often say that it has

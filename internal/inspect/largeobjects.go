@@ -7,9 +7,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
 )
 
 // CheckLargeObjectsIfAllowed is CheckLargeObjects for work that continues without the check if its catalog is revoked.

@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
 )
 
 // This file finds the locks that keep the relay or a command waiting, and names their holders. It searches by table, because our

@@ -8,8 +8,8 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
 )
 
 // This file finds parked events that the application has removed without knowing that they were never published.

@@ -6,8 +6,8 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
 )
 
 // CheckOldRows refuses pending rows that have a publication time: a first backfill would probably publish them a

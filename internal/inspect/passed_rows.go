@@ -11,16 +11,16 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/checkpoint/skipped"
+	"outbox-relay/checkpoint/tableset"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/outbox/sweep"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/store/provenance"
-	"outbox-relay/internal/store/skipped"
-	"outbox-relay/internal/store/sweep"
-	"outbox-relay/internal/store/tableset"
-	"outbox-relay/outbox"
 )
 
 // This file finds rows that are pending although the relay has passed them: an upsert or an admin page has set

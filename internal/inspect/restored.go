@@ -8,11 +8,11 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"outbox-relay/internal/adoption"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
+	"outbox-relay/internal/recovery/adoption"
 )
 
 // This file examines a table that was restored or moved. Transaction ids no longer date its rows.

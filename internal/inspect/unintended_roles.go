@@ -11,8 +11,8 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
 )
 
 // unintendedRole is a role with the objects on which it has such privileges. All names are quoted where necessary.

@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
 )
 
 // uniqueKey is a unique index or an exclusion constraint.

@@ -9,11 +9,11 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/store/provenance"
-	"outbox-relay/outbox"
 	"outbox-relay/replication"
 )
 

@@ -8,9 +8,9 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/pgtime"
-	"outbox-relay/outbox"
 )
 
 // ReadDatabaseZone returns the time zone with which sessions of this role begin. The connection must not have set its own as a parameter.

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/charset"
+	"outbox-relay/internal/postgres/charset"
 )
 
 // This file reads the table of a multibyte encoding from Postgres, so that the relay converts text exactly as the server does.

@@ -3,9 +3,9 @@ package problem
 import (
 	"log/slog"
 
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/sink/route"
 )
 
 // Kinds lists all kinds in the order of their declarations, which has the gravest first.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"outbox-relay/internal/base/route"
+	"outbox-relay/sink/route"
 )
 
 // Ack is a stream's answer to a publish. If Code is 0, the message is in the stream at Sequence, from this

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/base/route"
+	"outbox-relay/sink/route"
 )
 
 func TestPermanentRejections(t *testing.T) {

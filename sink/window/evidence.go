@@ -5,9 +5,9 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/rowversion"
 	"outbox-relay/internal/postgres/pgtime"
-	"outbox-relay/internal/rowversion"
-	"outbox-relay/outbox/event"
 )
 
 // Digest is the SHA-256 hash of a payload. The zero value means that the payload is not known.

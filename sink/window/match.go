@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"outbox-relay/internal/rowversion"
+	"outbox-relay/internal/event/rowversion"
 
 	"github.com/jackc/pglogrepl"
 )

@@ -3,7 +3,7 @@ package window
 import (
 	"time"
 
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 // entry is an event in the window, with what is known of its copies.

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/fault"
-	"outbox-relay/outbox/event"
 )
 
 var (

@@ -11,7 +11,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/jackc/pglogrepl"
 
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 // TestStories drives a window by the stories in testdata, a file each: what happens, and

@@ -1,8 +1,8 @@
 package window
 
 import (
-	"outbox-relay/internal/base/route"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/sink/route"
 )
 
 // Trial says how the first event has fared when it was sent alone. Something on the way to the stream may

@@ -42,8 +42,8 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"outbox-relay/internal/base/route"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/sink/route"
 )
 
 // State is what a window allows at present. The zero value allows nothing.

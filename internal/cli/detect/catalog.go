@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/postgres"
 
 	"github.com/jackc/pgx/v5"

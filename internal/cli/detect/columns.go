@@ -6,9 +6,9 @@ import (
 	"strings"
 
 	"outbox-relay/internal/config"
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/pgtime"
-	"outbox-relay/outbox/event"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"outbox-relay/internal/base/quote"
-	"outbox-relay/internal/mapping/header"
+	"outbox-relay/internal/event/header"
 )
 
 // Comparison is the result of holding the relay's messages against the poller's.

@@ -13,7 +13,7 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/mapping/header"
+	"outbox-relay/internal/event/header"
 )
 
 // fewestPairs is how many pairs must share a value before it counts as a constant.

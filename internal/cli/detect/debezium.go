@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"outbox-relay/internal/inspect/readers"
+	"outbox-relay/internal/ops/readers"
 	"outbox-relay/internal/postgres"
 )
 

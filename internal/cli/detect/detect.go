@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"outbox-relay/internal/store/provenance"
-	"outbox-relay/outbox/event"
+	"outbox-relay/checkpoint/provenance"
+	"outbox-relay/internal/event"
 
 	"github.com/jackc/pgx/v5"
 )

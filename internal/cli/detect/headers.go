@@ -12,9 +12,9 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/mapping/header"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/header"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox/event"
 	"outbox-relay/sink"
 )
 

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"outbox-relay/internal/mapping/header"
+	"outbox-relay/internal/event/header"
 )
 
 func parseMembers(body []byte) (members map[string]json.RawMessage) {

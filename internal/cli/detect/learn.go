@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"outbox-relay/internal/mapping/header"
+	"outbox-relay/internal/event/header"
 	"outbox-relay/internal/postgres/pgtime"
-	"outbox-relay/internal/streamview"
+	"outbox-relay/sink/streamview"
 )
 
 // This file derives the id, the body, the headers and the marker's values from the pairs.

@@ -11,11 +11,11 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/streamview"
 	"outbox-relay/sink"
+	"outbox-relay/sink/route"
+	"outbox-relay/sink/streamview"
 )
 
 // Limits of the look at NATS.

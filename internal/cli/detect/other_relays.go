@@ -10,9 +10,9 @@ import (
 
 	"outbox-relay/internal/base/devname"
 	"outbox-relay/internal/base/quote"
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/config"
 	"outbox-relay/sink"
+	"outbox-relay/sink/route"
 )
 
 // findDefaultSubject returns the template that the relay uses without OUTBOX_SUBJECT. It has aggregate_type and event_type

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"outbox-relay/internal/mapping/header"
-	"outbox-relay/internal/streamview"
+	"outbox-relay/internal/event/header"
+	"outbox-relay/sink/streamview"
 )
 
 // message is a recent message of a stream.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/event/header"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/mapping/header"
 	"outbox-relay/internal/postgres"
 )
 

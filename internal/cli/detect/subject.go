@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"outbox-relay/internal/base/quote"
-	"outbox-relay/internal/base/route"
+	"outbox-relay/sink/route"
 )
 
 // templateColumn matches the names that a subject's template can have, and templateToken a column in a template.

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
+	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/store/provenance"
 )
 
 // TableVariable names the outbox table.

@@ -8,10 +8,10 @@ import (
 	"strconv"
 	"strings"
 
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/config"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 	"outbox-relay/sink"
+	"outbox-relay/sink/route"
 )
 
 // This file derives the subject's template from the pairs, or from the streams' subjects and the consumers' filters.

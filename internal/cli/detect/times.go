@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"time"
 
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
-	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/pgtime"
-	"outbox-relay/outbox/event"
 )
 
 const zoneVariable = "OUTBOX_TIME_ZONE"

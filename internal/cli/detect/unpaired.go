@@ -12,8 +12,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"outbox-relay/internal/base/quote"
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/config"
+	"outbox-relay/sink/route"
 )
 
 // sampleUnpairedRows returns recent rows of each kind for which no message was found.

@@ -14,9 +14,9 @@ import (
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/dial"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
-	"outbox-relay/relay"
+	"outbox-relay/internal/relay"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
 )

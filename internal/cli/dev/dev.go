@@ -15,8 +15,8 @@ import (
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/fault"
-	"outbox-relay/outbox"
-	"outbox-relay/relay"
+	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/relay"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
 )

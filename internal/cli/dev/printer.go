@@ -18,11 +18,11 @@ import (
 	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/repeat"
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/relay"
+	"outbox-relay/internal/relay"
 	"outbox-relay/sink"
+	"outbox-relay/sink/route"
 )
 
 // line is one line of the output. The names of its JSON are stable.

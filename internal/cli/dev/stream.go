@@ -14,13 +14,13 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/base/devname"
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/streamview"
-	"outbox-relay/relay"
+	"outbox-relay/internal/relay"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
+	"outbox-relay/sink/route"
+	"outbox-relay/sink/streamview"
 )
 
 // While dev runs, its slot owns the stream, so `run` refuses it. At a stop, the stream goes to the slot of `run`. These keys of

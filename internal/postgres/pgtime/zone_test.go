@@ -5,11 +5,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/outbox/event"
 )
 
 func TestMain(m *testing.M) { testenv.Main(m) }

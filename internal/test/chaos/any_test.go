@@ -18,7 +18,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/base/wait"
-	"outbox-relay/internal/store/sweep"
+	"outbox-relay/internal/outbox/sweep"
 	"outbox-relay/internal/test/testenv"
 	"outbox-relay/internal/test/testenv/pgserver"
 )
@@ -165,7 +165,7 @@ func TestAnySeasonNeedsItsRules(t *testing.T) {
 		"order": {"window.go", "previous != nil {", "false {", disorder},
 	} {
 		t.Run(name, func(t *testing.T) {
-			mutant := testenv.MutantBinary(t, "sink/internal/keyed/"+c.file, c.rule, c.without)
+			mutant := testenv.MutantBinary(t, "sink/keyed/"+c.file, c.rule, c.without)
 			s := newAnySeason(t, testenv.NATSBinary(t, ""), 1, mutant, anyOutboxes[0], rand.New(rand.NewPCG(1, 1)))
 			if found := s.run(1, true); found[c.want].count == 0 {
 				t.Errorf("the checker finds %s, want some %s", &found, c.want)

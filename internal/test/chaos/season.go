@@ -16,11 +16,11 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/outbox"
 	pg "outbox-relay/internal/postgres"
 	"outbox-relay/internal/test/testenv"
 	"outbox-relay/internal/test/testenv/pgserver"
 	"outbox-relay/migrations"
-	"outbox-relay/outbox"
 )
 
 // plan is what a season is made of.

@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 	"strings"
 
-	"outbox-relay/internal/inspect/verify"
+	"outbox-relay/internal/ops/verify"
 	"outbox-relay/internal/test/testenv"
 )
 

@@ -9,8 +9,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/sink/route"
 )
 
 func TestAnyStreamWithEventsThatNobodyWants(t *testing.T) {

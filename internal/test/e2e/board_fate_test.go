@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"outbox-relay/internal/ops"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/ops"
 )
 
 // fate is what becomes of a new event of the first table.

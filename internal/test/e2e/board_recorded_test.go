@@ -13,18 +13,18 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/ops/testdata/recorded"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/store/provenance"
-	"outbox-relay/internal/store/rowread"
-	"outbox-relay/internal/streamview"
-	"outbox-relay/ops/testdata/recorded"
-	"outbox-relay/outbox"
+	"outbox-relay/internal/relay/rowread"
 	"outbox-relay/sink"
+	"outbox-relay/sink/route"
+	"outbox-relay/sink/streamview"
 )
 
 type world = recorded.World

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
+	"outbox-relay/internal/ops"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/ops"
 )
 
 // boardCases is the table of situations, healthy ones among them. Every surface must agree with the fate of an event.

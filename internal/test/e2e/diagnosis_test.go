@@ -9,9 +9,9 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/ops"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/ops"
 )
 
 func listChecks(d ops.Diagnosis, states ...string) (names []string) {

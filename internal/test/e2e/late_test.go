@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/ops"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/ops"
 )
 
 // runSideBySide runs subtests that mostly wait, all at once.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/inspect/verify"
+	"outbox-relay/internal/ops/verify"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/test/testenv"
 )

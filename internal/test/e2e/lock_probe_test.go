@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/test/testenv"
 )
 

@@ -12,8 +12,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/ops"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/ops"
 )
 
 // pageTrouble is the part of /api/status from which the page makes its headline and advice.

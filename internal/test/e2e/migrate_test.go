@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/outbox"
 )
 
 func setupUnmigrated(t *testing.T) *bundle {

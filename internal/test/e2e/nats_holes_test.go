@@ -12,8 +12,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/ops"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/ops"
 )
 
 // firstBlock returns the file that has the first messages of stream EVENTS.

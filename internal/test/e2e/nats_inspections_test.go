@@ -10,8 +10,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/streamview"
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/sink/streamview"
 )
 
 // diagnosticRequest is a request that a start or reconnect makes only to diagnose.

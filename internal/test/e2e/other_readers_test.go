@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/inspect/readers"
+	"outbox-relay/internal/ops/readers"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/test/testenv"
 	"outbox-relay/internal/test/testenv/pgserver"

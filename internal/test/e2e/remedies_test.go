@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"outbox-relay/internal/ops"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/ops"
 )
 
 // followAdopt runs the adopt command that a message names. It checks first that the command changes nothing without an answer.

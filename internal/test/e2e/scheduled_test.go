@@ -7,10 +7,10 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/inspect/locate"
-	"outbox-relay/internal/inspect/verify"
+	"outbox-relay/internal/ops"
+	"outbox-relay/internal/ops/locate"
+	"outbox-relay/internal/ops/verify"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/ops"
 )
 
 // This file tests what the commands say about a relay that follows rows.

@@ -9,8 +9,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/ops"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/ops"
 )
 
 const sharedWarning = "the stream has a subject for other publishers"

@@ -8,8 +8,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/ops"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/ops"
 )
 
 func TestShow(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/inspect/verify"
+	"outbox-relay/internal/ops/verify"
 	"outbox-relay/internal/test/testenv"
 )
 

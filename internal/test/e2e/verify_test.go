@@ -12,7 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/inspect/verify"
+	"outbox-relay/internal/ops/verify"
 	"outbox-relay/internal/test/testenv"
 )
 

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/streamview"
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/sink/streamview"
 )
 
 // A consumer with batches gives back all its messages at each failure, so they all look as if it got them again and again.

@@ -192,7 +192,7 @@ func (o *outbox) checkConventions() {
 // Every test that elsewhere names is there.
 func TestElsewhere(t *testing.T) {
 	var tests strings.Builder
-	for _, packages := range []string{"../../../*", "../../../relay/internal/*", "../e2e"} {
+	for _, packages := range []string{"../../../*", "../../../internal/*", "../../../internal/relay/*", "../e2e"} {
 		files, err := filepath.Glob(packages + "/*_test.go")
 		must(t, err)
 		for _, file := range files {

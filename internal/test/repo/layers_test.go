@@ -77,8 +77,8 @@ func checkLayers(t *testing.T) {
 // Only the packages that docs/internals.md names have statements that change rows. Such a statement is in lower case,
 // unlike one that is printed for people, and the table's name is put into it.
 func TestOnlyOwnersWrite(t *testing.T) {
-	owners := []string{"checkpoint", "internal/cli/dev", "internal/mapping", "internal/store/provenance", "internal/store/rowread",
-		"internal/store/skipped", "internal/store/tableset", "migrations", "outbox"}
+	owners := []string{"checkpoint", "internal/cli/dev", "internal/outbox/mapping", "checkpoint/provenance", "internal/relay/rowread",
+		"checkpoint/skipped", "checkpoint/tableset", "migrations", "internal/outbox"}
 	write := regexp.MustCompile("\\b(insert into|update|delete from|truncate) ([`\"{%]|\\S*outbox_relay_)")
 	for _, folder := range listPackages(t, "-deps", ".") {
 		var writes []string

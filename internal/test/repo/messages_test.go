@@ -29,8 +29,8 @@ func TestErrorsAreExplained(t *testing.T) {
 // Every message that docs/errors.md explains is one of the program.
 func TestErrorsExist(t *testing.T) {
 	var program strings.Builder
-	for _, folder := range append(folders(t), "internal/mapping/header", "internal/mapping", "internal/inspect", "internal/problem", "internal/postgres/dsn",
-		"internal/inspect/verify", "internal/store/provenance", "internal/fault", "sink/window") {
+	for _, folder := range append(folders(t), "internal/event/header", "internal/outbox/mapping", "internal/inspect", "internal/problem", "internal/postgres/dsn",
+		"internal/ops/verify", "checkpoint/provenance", "internal/fault", "sink/window") {
 		program.WriteString(strings.ReplaceAll(sources(t, folder), `\"`, `"`))
 	}
 	for _, row := range regexp.MustCompile("(?m)^(?:\\| |- )(`.*?`)(?: \\||:|$)").FindAllStringSubmatch(readFile(t, filepath.Join("docs", "errors.md")), -1) {
@@ -51,7 +51,7 @@ func folders(t *testing.T) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	all := append([]string{"internal/cli", "ops/internal/checks", "ops/internal/facts"}, relayParts(t)...)
+	all := append([]string{"internal/cli", "internal/ops/checks", "internal/ops/facts"}, relayParts(t)...)
 	for _, entry := range entries {
 		if files, _ := filepath.Glob(filepath.Join(entry.Name(), "*.go")); len(files) > 0 && entry.Name() != "demo" {
 			all = append(all, entry.Name())

@@ -48,7 +48,7 @@ func lineOf(k *problem.Kind, fields []string) logLine {
 func boardLines(t *testing.T) (lines []logLine) {
 	t.Helper()
 	declaration := regexp.MustCompile(`Kind: problem\.(\w+), Scope: EachSurvey|Scope: EachSurvey, Kind: problem\.(\w+)`)
-	for _, surveyed := range declaration.FindAllStringSubmatch(sources(t, "ops/internal/checks"), -1) {
+	for _, surveyed := range declaration.FindAllStringSubmatch(sources(t, "internal/ops/checks"), -1) {
 		lines = append(lines, lineOf(kindOf(t, surveyed[1]+surveyed[2]), []string{"reason"}))
 	}
 	if lines == nil {

@@ -15,23 +15,23 @@ import (
 )
 
 // pure packages decide, and do nothing else: no I/O, no lock, no goroutine, no clock.
-var pure = []string{"outbox/event", "decoder", "sink/window", "checkpoint/record", "checkpoint/tracker", "recovery", "internal/mapping/binding", "internal/mapping/header", "internal/transit", "internal/rowversion",
-	"internal/base/route", "internal/base/seqset", "sink/internal/keyed", "internal/adoption", "relay/internal/restore"}
+var pure = []string{"internal/event", "decoder", "sink/window", "checkpoint/record", "checkpoint/tracker", "internal/recovery", "internal/event/binding", "internal/event/header", "internal/transit", "internal/event/rowversion",
+	"sink/route", "internal/base/seqset", "sink/keyed", "internal/recovery/adoption", "internal/recovery/restore"}
 
 // mayImport says which exported packages each package of the core may import; see docs/internals.md.
 // The layers decide about internal packages.
 var mayImport = map[string][]string{
-	"outbox/event":       {},
+	"internal/event":     {},
 	"replication":        {"replication/pace"},
 	"replication/pace":   {},
-	"decoder":            {"outbox/event"},
-	"sink/window":        {"outbox/event"},
-	"checkpoint/record":  {"outbox/event"},
-	"checkpoint/tracker": {"outbox/event", "checkpoint/record"},
-	"recovery":           {"checkpoint/record"},
-	"outbox":             {"outbox/event"},
-	"checkpoint":         {"outbox/event", "checkpoint/record", "checkpoint/tracker", "outbox"},
-	"sink":               {"outbox/event", "sink/window", "sink/internal/keyed"},
+	"decoder":            {"internal/event"},
+	"sink/window":        {"internal/event"},
+	"checkpoint/record":  {"internal/event"},
+	"checkpoint/tracker": {"internal/event", "checkpoint/record"},
+	"internal/recovery":           {"checkpoint/record"},
+	"internal/outbox":             {"internal/event"},
+	"checkpoint":         {"internal/event", "checkpoint/record", "checkpoint/tracker", "internal/outbox"},
+	"sink":               {"internal/event", "sink/window", "sink/keyed"},
 	"migrations":         {},
 }
 
@@ -54,7 +54,7 @@ var partsMayImport = map[string][]string{
 // relayParts returns the folders of the relay's parts.
 func relayParts(t *testing.T) []string {
 	t.Helper()
-	parts, err := filepath.Glob("relay/internal/*")
+	parts, err := filepath.Glob("internal/relay/*")
 	if err != nil || len(parts) == 0 {
 		t.Fatalf("the relay has no parts: %v", err)
 	}
@@ -68,7 +68,7 @@ func TestPartsImportOneWay(t *testing.T) {
 			t.Errorf("%s is not in partsMayImport", folder)
 		}
 		for _, path := range importsOf(t, folder) {
-			if part, isPart := strings.CutPrefix(path, "outbox-relay/relay/internal/"); isPart && !slices.Contains(allowed, part) {
+			if part, isPart := strings.CutPrefix(path, "outbox-relay/internal/relay/"); isPart && !slices.Contains(allowed, part) {
 				t.Errorf("%s imports %s", folder, part)
 			}
 		}
@@ -86,7 +86,7 @@ func TestStructure(t *testing.T) {
 			}
 		}
 	}
-	helpers := []string{"outbox-relay/internal/base/quote", "outbox-relay/internal/fault", "outbox-relay/internal/charset", "outbox-relay/internal/postgres/pgtime"}
+	helpers := []string{"outbox-relay/internal/base/quote", "outbox-relay/internal/fault", "outbox-relay/internal/postgres/charset", "outbox-relay/internal/postgres/pgtime"}
 	library := []string{"bytes", "cmp", "crypto/hmac", "crypto/sha256", "encoding/binary", "encoding/hex", "encoding/json", "errors", "fmt", "hash", "iter", "maps", "math", "math/bits", "regexp",
 		"hash/fnv", "slices", "sort", "strconv", "strings", "time", "unicode", "unicode/utf8", "github.com/jackc/pglogrepl"}
 	for _, folder := range pure {
@@ -111,7 +111,7 @@ func TestStructure(t *testing.T) {
 
 // No type of the core reaches into another by embedding it.
 func TestCoreEmbedsNothing(t *testing.T) {
-	for _, folder := range slices.Concat(slices.Collect(maps.Keys(mayImport)), relayParts(t), []string{"relay"}) {
+	for _, folder := range slices.Concat(slices.Collect(maps.Keys(mayImport)), relayParts(t), []string{"internal/relay"}) {
 		each(t, folder, func(at string, n ast.Node) {
 			s, ok := n.(*ast.StructType)
 			if !ok {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 	"outbox-relay/sink/window"
 )
 

@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 // truth is what the checker has to know, and no relay does.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"outbox-relay/recovery"
+	"outbox-relay/internal/recovery"
 )
 
 // Mix is what can happen together in a history.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 	"outbox-relay/sink/window"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/outbox/event"
-	"outbox-relay/recovery"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/recovery"
 )
 
 // postgres is a server with an outbox.

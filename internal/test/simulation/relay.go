@@ -10,8 +10,8 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/transit"
-	"outbox-relay/recovery"
 	"outbox-relay/sink/window"
 )
 

@@ -2,7 +2,7 @@ package simulation
 
 import (
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 // doFirst publishes, once, what comes from the table before the events of the slot: the rest of a batch, and the

@@ -9,7 +9,7 @@
 //	postgres.go  the model of a database: WAL, rows, a slot, and the relay's own tables
 //	stream.go    the model of a stream, and of the links to it
 //	relay.go     a process, and what it asks both ends
-//	start.go     how a session begins, as relay/internal/startup has it
+//	start.go     how a session begins, as internal/relay/startup has it
 //	heal.go      a lost slot, and an outbox that has moved
 //	session.go   reader, publisher and recorder of a session
 //	rows.go      what is published from the table

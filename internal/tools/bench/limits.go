@@ -16,13 +16,13 @@ import (
 	"github.com/jackc/pglogrepl"
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/test/testenv/discard"
 	"outbox-relay/internal/test/testenv/pgserver/child"
 	"outbox-relay/internal/tools/bench/measure"
-	"outbox-relay/outbox/event"
 	"outbox-relay/sink"
+	"outbox-relay/sink/route"
 	"outbox-relay/sink/window"
 )
 

@@ -11,8 +11,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/streamview"
 	"outbox-relay/internal/tools/bench/measure"
+	"outbox-relay/sink/streamview"
 )
 
 const (

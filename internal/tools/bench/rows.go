@@ -11,12 +11,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/outbox/sweep"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/store/sweep"
 	"outbox-relay/internal/test/testenv/machine"
 	"outbox-relay/internal/tools/bench/measure"
-	"outbox-relay/outbox"
-	"outbox-relay/outbox/event"
 )
 
 // follows are the values of OUTBOX_FOLLOW. The first is the baseline.

@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
-	"outbox-relay/internal/inspect/locate"
-	"outbox-relay/internal/inspect/verify"
+	"outbox-relay/internal/ops/locate"
+	"outbox-relay/internal/ops/verify"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/test/testenv/machine"
 	"outbox-relay/internal/tools/bench/measure"

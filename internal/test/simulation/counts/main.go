@@ -17,7 +17,7 @@ import (
 )
 
 // core is what the histories are to reach.
-const core = "outbox-relay/sink/window,outbox-relay/checkpoint/tracker,outbox-relay/recovery"
+const core = "outbox-relay/sink/window,outbox-relay/checkpoint/tracker,outbox-relay/internal/recovery"
 
 // enough is how often a statement is to be reached in a million histories.
 const enough = 1000

@@ -12,15 +12,15 @@ type guardedFault struct {
 type guard struct{ folder, test string }
 
 const (
-	startup   = "relay/internal/startup/"
-	pipeline  = "relay/internal/pipeline/"
-	recording = "relay/internal/recording/"
+	startup   = "internal/relay/startup/"
+	pipeline  = "internal/relay/pipeline/"
+	recording = "internal/relay/recording/"
 )
 
 var (
 	wholeHistories  = guard{"internal/test/simulation/whole", "TestHistories"}
-	stories         = guard{"relay/internal/pipeline", "TestStories"}
-	recorderStories = guard{"relay/internal/recording", "TestStories"}
+	stories         = guard{"internal/relay/pipeline", "TestStories"}
+	recorderStories = guard{"internal/relay/recording", "TestStories"}
 )
 
 func endToEnd(test string) guard { return guard{"internal/test/e2e", test} }
@@ -33,13 +33,13 @@ var brokenSafeguards = []guardedFault{
 		stories,
 	},
 	{
-		fault{"audit: any message at the last sequence counts as the last event", "relay/internal/audit/holes.go",
+		fault{"audit: any message at the last sequence counts as the last event", "internal/relay/audit/holes.go",
 			"a.findHoleWithRetries(session, last, handover)", "a.findHoleWithRetries(session, lastMessage{sequence: last.sequence}, handover)"},
-		guard{"relay/internal/audit", "TestReplacedLastMessageEndsTheSession"},
+		guard{"internal/relay/audit", "TestReplacedLastMessageEndsTheSession"},
 	},
 	{
 		fault{"startup: a gone message on a shared stream counts as the next event", startup + "match.go", ` || stream.SharedSubject != ""`, ""},
-		guard{"relay/internal/startup", "TestMayGoneMessageBeForeign"},
+		guard{"internal/relay/startup", "TestMayGoneMessageBeForeign"},
 	},
 	{
 		fault{"pipeline: the version of a changed row isn't saved before it is sent", pipeline + "changes.go", "if len(c.next) == 0 {", "if true {"},
@@ -119,8 +119,8 @@ var brokenSafeguards = []guardedFault{
 		recorderStories,
 	},
 	{
-		fault{"adopt: a move continues in a stream that another outbox uses", "internal/adoption/decide.go", "\treturn f.Stream.InUse\n}", "\treturn nil\n}"},
-		guard{"internal/adoption", "TestPlans"},
+		fault{"adopt: a move continues in a stream that another outbox uses", "internal/recovery/adoption/decide.go", "\treturn f.Stream.InUse\n}", "\treturn nil\n}"},
+		guard{"internal/recovery/adoption", "TestPlans"},
 	},
 	{
 		fault{"recording: a changed publication goes unnoticed", recording + "confirm.go", "if state.Publication == r.publication.fingerprint {", "if true {"},
@@ -149,9 +149,9 @@ var brokenSafeguards = []guardedFault{
 		endToEnd("TestAnyStreamBackfillsHaveTheirOwnIDs"),
 	},
 	{
-		fault{"keyed: an aggregate's sequences are compared across streams, so a stored event is repeated after a crash", "sink/internal/keyed/answer.go",
+		fault{"keyed: an aggregate's sequences are compared across streams, so a stored event is repeated after a crash", "sink/keyed/answer.go",
 			"at := keyInStream{en.key, stream}", "at := keyInStream{key: en.key}"},
-		guard{"sink/internal/keyed", "TestStories"},
+		guard{"sink/keyed", "TestStories"},
 	},
 	{
 		fault{"window: gone messages at the stream's end count as events although a foreign message stands before them", "sink/window/match.go",
@@ -159,9 +159,9 @@ var brokenSafeguards = []guardedFault{
 		guard{"sink/window", "TestMatch"},
 	},
 	{
-		fault{"outbox: retention removes parked rows of a table without a publication time", "outbox/retention.go",
+		fault{"outbox: retention removes parked rows of a table without a publication time", "internal/outbox/retention.go",
 			"and {marker} = 'published' and", "and {marker} <> 'pending' and"},
-		guard{"outbox", "TestRetentionRemovesWhatIsOldAndPublished"},
+		guard{"internal/outbox", "TestRetentionRemovesWhatIsOldAndPublished"},
 	},
 	{
 		fault{"pipeline: with delete, a backfilled or retried row is deleted although it has changed since it was sent", pipeline + "rows.go",
@@ -174,22 +174,22 @@ var brokenSafeguards = []guardedFault{
 		endToEnd("TestRowThatChangesWhileMarksAreRefusedIsSentAgain"),
 	},
 	{
-		fault{"rowread: a row in an unexpected partition counts as deleted unless the whole page is empty", "internal/store/rowread/rowread.go",
+		fault{"rowread: a row in an unexpected partition counts as deleted unless the whole page is empty", "internal/relay/rowread/rowread.go",
 			"r.table.ByTime && page.lacksVisibleRow(q.Wanted)", "r.table.ByTime && len(page.Rows) == 0"},
 		endToEnd("TestRowWithAnUnexpectedTimeIsSentAsCommitted"),
 	},
 	{
 		fault{"startup: an interrupted backfill of a joined table is forgotten when another table joins", startup + "backlog.go",
 			"slices.Concat(f.unfinished, f.due)", "f.due"},
-		guard{"relay/internal/startup", "TestDecideBacklog"},
+		guard{"internal/relay/startup", "TestDecideBacklog"},
 	},
 	{
-		fault{"mapping: a retry in an as-is table publishes rows in the order of their ids instead of their creation", "internal/mapping/outcome.go",
+		fault{"mapping: a retry in an as-is table publishes rows in the order of their ids instead of their creation", "internal/outbox/mapping/outcome.go",
 			"order by at, key))", "order by key))"},
 		endToEnd("TestAsIsRetryKeepsTheOrderOfCreation"),
 	},
 	{
-		fault{"tableset: an emitted event of an unusable table is left to a backfill, which can't find it", "internal/store/tableset/unknown.go",
+		fault{"tableset: an emitted event of an unusable table is left to a backfill, which can't find it", "checkpoint/tableset/unknown.go",
 			"isOnlyInSlot := other.Emitted || commit", "isOnlyInSlot := commit"},
 		endToEnd("TestEmittedEventWaitsForItsUnusableTable"),
 	},

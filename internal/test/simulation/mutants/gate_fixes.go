@@ -13,19 +13,19 @@ var undoneFixes = []guardedFault{
 		guard{"internal/test/examples", "TestInboxInGo"},
 	},
 	{
-		fault{"restore: a message from a lost timeline is ignored as evidence", "relay/internal/restore/evidence.go",
+		fault{"restore: a message from a lost timeline is ignored as evidence", "internal/recovery/restore/evidence.go",
 			"case followsCleanStop, db.isFromLostTimeline(m),", "case followsCleanStop,"},
-		guard{"relay/internal/restore", "TestFindUndone"},
+		guard{"internal/recovery/restore", "TestFindUndone"},
 	},
 	{
-		fault{"restore: a copy from a template counts as the original", "internal/store/provenance/store.go",
+		fault{"restore: a copy from a template counts as the original", "checkpoint/provenance/store.go",
 			"hasOtherOID := r.DatabaseOID != 0 && r.DatabaseOID != r.presentOID", "hasOtherOID := false"},
 		guard{"internal/test/drills", "TestAdoptNoticesARollbackToATemplateCopy"},
 	},
 	{
-		fault{"adopt: events that the slot still has are given up", "internal/adoption/facts.go",
+		fault{"adopt: events that the slot still has are given up", "internal/recovery/adoption/facts.go",
 			"return f.Stream.Content == Refillable && !f.hasMoved()", "return false"},
-		guard{"internal/adoption", "TestPlans"},
+		guard{"internal/recovery/adoption", "TestPlans"},
 	},
 	{
 		fault{"inbox: content that returns is dropped", "inbox/inbox.sql",
@@ -33,22 +33,22 @@ var undoneFixes = []guardedFault{
 		guard{"internal/test/examples", "TestKeysOfInboxInGo"},
 	},
 	{
-		fault{"adopt: rows from the time of a move are left out silently", "relay/internal/startup/adopt_left_out.go",
+		fault{"adopt: rows from the time of a move are left out silently", "internal/relay/startup/adopt_left_out.go",
 			"case worst == restore.Lost && a.Facts.Outbox.Keep:", "case false:"},
 		guard{"internal/test/drills", "TestKeptRowsOfAMoveAreRepaired"},
 	},
 	{
-		fault{"restore: a restored dump is no evidence of undone events", "relay/internal/restore/evidence.go",
+		fault{"restore: a restored dump is no evidence of undone events", "internal/recovery/restore/evidence.go",
 			"return db.IsCopy || db.IsRestoreRecorded ||", "return db.IsRestoreRecorded ||"},
-		guard{"relay/internal/restore", "TestFindUndone"},
+		guard{"internal/recovery/restore", "TestFindUndone"},
 	},
 	{
-		fault{"verify: after a move, a repair sends the rows from before the relay", "internal/store/provenance/rows.go",
+		fault{"verify: after a move, a repair sends the rows from before the relay", "checkpoint/provenance/rows.go",
 			"isXminVoid := m.XID == 0 ||", "isXminVoid :="},
 		guard{"internal/test/drills", "TestKeptRowsOfAMoveAreRepaired"},
 	},
 	{
-		fault{"recording: a short lock makes the relay skip a table", "relay/internal/recording/committed_several.go",
+		fault{"recording: a short lock makes the relay skip a table", "internal/relay/recording/committed_several.go",
 			"lockAllowance = 3 * time.Second", "lockAllowance = 0 * time.Second"},
 		endToEnd("TestShortLockOfOneTableIsWaitedOut"),
 	},
@@ -58,7 +58,7 @@ var undoneFixes = []guardedFault{
 		endToEnd("TestRowDeletedDuringALongLockIsReported"),
 	},
 	{
-		fault{"verify: the lost messages of an emptied stream count as purged", "internal/inspect/verify/gaps.go",
+		fault{"verify: the lost messages of an emptied stream count as purged", "internal/ops/verify/gaps.go",
 			"if !loss.Reused { // adopt", "if false { // adopt"},
 		endToEnd("TestEmptiedStreamIsRepaired"),
 	},
@@ -68,22 +68,22 @@ var undoneFixes = []guardedFault{
 		endToEnd("TestLostEndIsReportedAfterAReconnect"),
 	},
 	{
-		fault{"streamview: no consumer is beyond its stream's end", "internal/streamview/ahead.go",
+		fault{"streamview: no consumer is beyond its stream's end", "sink/streamview/ahead.go",
 			"return position > stream.State.LastSeq", "return false"},
 		endToEnd("TestConsumersAreComparedBeforeTheFirstEvent"),
 	},
 	{
-		fault{"facts: a consumer that matches none of our subjects is dropped", "ops/internal/facts/consumers.go",
+		fault{"facts: a consumer that matches none of our subjects is dropped", "internal/ops/facts/consumers.go",
 			"if r.isOursAlone(", "if false && r.isOursAlone("},
 		endToEnd("TestNewSubjectNamesTheConsumersThatItCutsOff"),
 	},
 	{
-		fault{"endpoints: one error of the walsender skips a transaction", "relay/internal/endpoints/slotfailures.go",
+		fault{"endpoints: one error of the walsender skips a transaction", "internal/relay/endpoints/slotfailures.go",
 			"\t\tf.setLatest(failure)\n\t\treturn err", "\t\tf.setLatest(failure)\n\t\tf.repeats = postgres.ConfirmingAttempts"},
 		endToEnd("TestWalsenderFailuresThatSkipNothing"),
 	},
 	{
-		fault{"endpoints: one error about the publication replaces the slot", "relay/internal/endpoints/explain.go",
+		fault{"endpoints: one error about the publication replaces the slot", "internal/relay/endpoints/explain.go",
 			"case IsPermanent(err, errclass.NoPublication):", "case errclass.Of(err).Is(errclass.NoPublication):"},
 		endToEnd("TestWalsenderFailuresThatSkipNothing"),
 	},
@@ -93,7 +93,7 @@ var undoneFixes = []guardedFault{
 		endToEnd("TestNewPendingStatusMarksNoUnsentRow"),
 	},
 	{
-		fault{"outbox: doctor advises ALTER PUBLICATION, which misses open transactions", "outbox/publication.go",
+		fault{"outbox: doctor advises ALTER PUBLICATION, which misses open transactions", "internal/outbox/publication.go",
 			"f.Table = t.migrateFault(reason, \"run `outbox-relay migrate` as the table's owner\")", `f.Table = t.migrateFault(reason, "run ALTER PUBLICATION")`},
 		endToEnd("TestRepairOfThePublicationMissesNoOpenTransaction"),
 	},
@@ -103,17 +103,17 @@ var undoneFixes = []guardedFault{
 		guard{"migrations", "TestPublishingWaitsForWritersOnlyIfASlotCouldMissRows"},
 	},
 	{
-		fault{"ops: wait doesn't report parked rows", "ops/wait.go",
+		fault{"ops: wait doesn't report parked rows", "internal/ops/wait.go",
 			"a.printParkedRows(", "func(...any) {}("},
 		endToEnd("TestWayBackReportsParkedRows"),
 	},
 	{
-		fault{"ops: drop doesn't report parked rows", "ops/admin_drop.go",
+		fault{"ops: drop doesn't report parked rows", "internal/ops/admin_drop.go",
 			"a.printParkedRows(", "func(...any) {}("},
 		endToEnd("TestWayBackReportsParkedRows"),
 	},
 	{
-		fault{"tableset: lost messages of an unusable table aren't resent", "internal/store/tableset/resend.go",
+		fault{"tableset: lost messages of an unusable table aren't resent", "checkpoint/tableset/resend.go",
 			"if err != nil || now.roster == nil {", "if true {"},
 		endToEnd("TestForgottenMessageOfUnusableTable"),
 	},
@@ -138,14 +138,14 @@ var undoneFixes = []guardedFault{
 		endToEnd("TestRowInASavepointDoesNotOvertakeAnEmittedEvent"),
 	},
 	{
-		fault{"outbox: a backfill takes rows that commit during the first start for scheduled", "outbox/backlog.go",
+		fault{"outbox: a backfill takes rows that commit during the first start for scheduled", "internal/outbox/backlog.go",
 			"m.IsDueForBackfill()", "m.IsDue()"},
 		endToEnd("TestRowsThatCommitDuringTheFirstStartAreBackfilled"),
 	},
 	{
-		fault{"recovery: a start after a failover doesn't wait for late copies", "recovery/recovery.go",
+		fault{"recovery: a start after a failover doesn't wait for late copies", "internal/recovery/recovery.go",
 			"plan.AwaitCopies = replaced || ", "plan.AwaitCopies = replaced && false || "},
-		guard{"recovery", "TestDecide"},
+		guard{"internal/recovery", "TestDecide"},
 	},
 	{
 		fault{"sink: a cluster gets a stream with one replica by default", "sink/replicas.go",

@@ -3,29 +3,29 @@ package main
 // brokenRefills has faults that leave the loss of a power cut at NATS unhealed, or bring back messages that were removed on purpose.
 var brokenRefills = []guardedFault{
 	{
-		fault{"refill: a stream that has gone back isn't refilled", "recovery/recovery.go", "\t\t\tplan.Rewind = f.rewind()\n", ""},
+		fault{"refill: a stream that has gone back isn't refilled", "internal/recovery/recovery.go", "\t\t\tplan.Rewind = f.rewind()\n", ""},
 		endToEnd("TestRefillAfterTheSequenceWentBack"),
 	},
 	{
-		fault{"refill: another stream is taken for the relay's own", "recovery/recovery.go",
+		fault{"refill: another stream is taken for the relay's own", "internal/recovery/recovery.go",
 			" || !s.Rewind.IsVerified && !s.Created.Equal(f.Checkpoint.StreamCreated)", ""},
-		guard{"recovery", "TestDecide"},
+		guard{"internal/recovery", "TestDecide"},
 	},
 	{
-		fault{"refill: a hole counts as deleted on purpose", "recovery/missing.go", "Intersect(ours).Minus(m.Removable)", "Intersect(ours).Minus(m.Holes)"},
+		fault{"refill: a hole counts as deleted on purpose", "internal/recovery/missing.go", "Intersect(ours).Minus(m.Removable)", "Intersect(ours).Minus(m.Holes)"},
 		wholeHistories,
 	},
 	{
-		fault{"refill: the loss of all messages counts as a purge", "recovery/missing.go",
+		fault{"refill: the loss of all messages counts as a purge", "internal/recovery/missing.go",
 			"return m.Front.Intersect(seqset.Between(1, m.Recent.ExpiredUpTo))", "return m.Front"},
 		wholeHistories,
 	},
 	{
-		fault{"refill: a purge without a restart counts as a loss", "recovery/missing.go", "return m.Recent.Server != m.Process", "return true"},
-		guard{"recovery", "TestJudgeMissing"},
+		fault{"refill: a purge without a restart counts as a loss", "internal/recovery/missing.go", "return m.Recent.Server != m.Process", "return true"},
+		guard{"internal/recovery", "TestJudgeMissing"},
 	},
 	{
-		fault{"refill: a deletion isn't remembered until the next restart", "relay/internal/audit/recent.go", "Deleted: verdict.Deleted, ", ""},
+		fault{"refill: a deletion isn't remembered until the next restart", "internal/relay/audit/recent.go", "Deleted: verdict.Deleted, ", ""},
 		endToEnd("TestRemovedMessagesAreNotRefilled"),
 	},
 	{

@@ -18,7 +18,7 @@ const (
 	match   = "sink/window/match.go"
 	trial   = "sink/window/trial.go"
 	tracker = "checkpoint/tracker/tracker.go"
-	decides = "recovery/recovery.go"
+	decides = "internal/recovery/recovery.go"
 	transit = "internal/transit/transit.go"
 	model   = "internal/test/simulation/"
 )

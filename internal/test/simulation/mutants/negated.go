@@ -14,7 +14,7 @@ import (
 // negatedConditions returns a mutant for each condition of the core: those of "if", and the cases of a switch without a
 // value. A negated condition of a loop hangs, and proves nothing.
 func negatedConditions() (all []mutant, err error) {
-	for _, folder := range []string{"sink/window", "checkpoint/tracker", "recovery"} {
+	for _, folder := range []string{"sink/window", "checkpoint/tracker", "internal/recovery"} {
 		files, err := filepath.Glob(folder + "/*.go")
 		if err != nil {
 			return nil, err

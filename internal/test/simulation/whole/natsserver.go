@@ -13,7 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/streamview"
+	"outbox-relay/sink/streamview"
 	"outbox-relay/sink/window"
 )
 

@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/rowversion"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/rowversion"
 )
 
 // fromTable is what the relay's own tables have about rows that are published from the table.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 // rowStatements are those of a relay that follows rows.

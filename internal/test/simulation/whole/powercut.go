@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"outbox-relay/internal/store/provenance"
+	"outbox-relay/checkpoint/provenance"
 )
 
 // cutKind says which messages a power cut takes.

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
 )
 
 // senderTimeout is wal_sender_timeout, as the relay sets it.

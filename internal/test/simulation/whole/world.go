@@ -9,10 +9,10 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/store/provenance"
-	"outbox-relay/internal/store/sweep"
-	"outbox-relay/outbox/event"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/outbox/sweep"
 	"outbox-relay/sink/window"
 )
 

@@ -11,10 +11,10 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/tools/bench/measure"
-	"outbox-relay/outbox"
-	"outbox-relay/outbox/event"
 )
 
 // variant is a way to record, and what the table is like.

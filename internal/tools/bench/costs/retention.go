@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/tools/bench/measure"
-	"outbox-relay/outbox"
 )
 
 // restShare is that of relay's housekeeper, whose steps have 200 rows.

@@ -1,0 +1,131 @@
+package checks
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/ops/facts"
+	"outbox-relay/internal/ops/figure"
+	"outbox-relay/internal/problem"
+	"outbox-relay/sink/streamview"
+)
+
+var consumerChecks = []*Check{
+	{Kind: problem.ConsumerStuck, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, judge: withEachConsumer(describeStuck)},
+	{Kind: problem.ConsumerOverrun, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, judge: withEachConsumer(describeOverrun)},
+	{Kind: problem.ConsumerMissing, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, judge: withEachConsumer(describeMissing)},
+	{Kind: problem.ConsumerUnmatched, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, applies: facts.Settings.UsesOwnStream,
+		judge: withEachConsumer(describeUnmatched)},
+}
+
+// withEachConsumer returns a judge of the consumers. describe returns nil for one without that problem.
+// If only some streams fail, the findings of the others are still reported.
+func withEachConsumer(describe func(c streamview.Consumer, name string) *fault.Error) judge {
+	return func(ctx context.Context, f *facts.Set) (Result, error) {
+		consumers, err := f.Consumers(ctx)
+		var found []*fault.Error
+		for _, c := range consumers.Listed {
+			if one := describe(c, facts.NameConsumer(c, consumers.Streams)); one != nil {
+				found = append(found, one)
+			}
+		}
+		if err == nil {
+			return report(found...), nil
+		}
+		unread := &fault.Error{What: "the consumers were not checked: " + err.Error(), Remedy: startNATSServers}
+		if errors.Is(err, streamview.ErrDenied) {
+			unread.Remedy = "allow the user CONSUMER.LIST and STREAM.MSG.GET for each stream that gets events"
+		}
+		result := reportAs(Skipped, problem.NotChecked, unread)
+		if len(found) > 0 {
+			result.State = Warning
+			result.faults = found
+		}
+		return result, nil
+	}
+}
+
+func describeStuck(c streamview.Consumer, name string) *fault.Error {
+	if c.Stuck == nil {
+		return nil
+	}
+	message := fmt.Sprintf("message %d", c.Stuck.Sequence)
+	if c.Stuck.ID != "" {
+		message += " (event " + c.Stuck.ID + ")"
+	}
+	f := &fault.Error{}
+	state := "which it hasn't fetched"
+	switch {
+	case c.Stuck.Paused:
+		state = "because it is paused"
+		f.Remedy = "resume it with `nats consumer resume` as a NATS administrator, or wait until its pause ends"
+	case c.Stuck.Loops:
+		state = "which it gets again and again"
+	case c.Unacknowledged > 0:
+		state = "which it doesn't acknowledge"
+	}
+	f.What = fmt.Sprintf("consumer %s is stuck at %s since %s, %s; its backlog is %s",
+		name, message, figure.Time(c.Stuck.Since), state, figure.Grouped(int64(c.Pending)+int64(c.Unacknowledged)))
+	if c.Stuck.MaxAge > 0 {
+		addExpiry(f, c)
+	}
+	return f
+}
+
+// addExpiry says when the stream's age limit will remove a stuck consumer's events.
+func addExpiry(f *fault.Error, c streamview.Consumer) {
+	f.What += fmt.Sprintf(". Its unhandled events expire at the stream's age limit of %s, the next one at %s",
+		figure.Span(c.Stuck.MaxAge), figure.Time(c.Stuck.Stored.Add(c.Stuck.MaxAge)))
+	f.Remedy = cmp.Or(f.Remedy, problem.ConsumerStuck.Remedy) + ". " + adviseOnLimit(c.Stream, streamview.AgeLimit)
+}
+
+// limitWords has the name of each limit, and the flag of the NATS CLI that raises it.
+var limitWords = map[streamview.Limit]struct{ name, flag string }{
+	streamview.AgeLimit:     {"age limit", "--max-age=DURATION"},
+	streamview.SizeLimit:    {"size limit", "--max-bytes=BYTES"},
+	streamview.CountLimit:   {"limit of messages", "--max-msgs=COUNT"},
+	streamview.SubjectLimit: {"limit per subject", "--max-msgs-per-subject=COUNT"},
+}
+
+// adviseOnLimit returns the remedy for a consumer that is losing events to a limit of the stream: raise the limit, and replay the lost
+// events. It can't name the time to replay from, since nothing shows how many messages were already removed.
+func adviseOnLimit(stream string, limit streamview.Limit) string {
+	words := limitWords[limit]
+	return "If that takes too long, first raise the " + words.name + " as a NATS administrator: `" + quote.StreamCommand("edit", stream, words.flag) + "`. " +
+		"If events were removed, run `outbox-relay replay --from TIME` as the table's owner once the consumer works, " +
+		"with a time well before it fell behind. Only events that still have a row can be replayed, and all consumers get them again"
+}
+
+func describeOverrun(c streamview.Consumer, name string) *fault.Error {
+	if c.Overrun == nil || c.Stuck != nil && c.Overrun.Limit == streamview.AgeLimit { // describeStuck names the age limit itself
+		return nil
+	}
+	return &fault.Error{
+		What: fmt.Sprintf("consumer %s may lose events: the stream's %s removes old messages, and the consumer still needs message %d; its backlog is %s",
+			name, limitWords[c.Overrun.Limit].name, c.Overrun.Sequence, figure.Grouped(int64(c.Pending)+int64(c.Unacknowledged))),
+		Remedy: problem.ConsumerOverrun.Remedy + ". " + adviseOnLimit(c.Stream, c.Overrun.Limit)}
+}
+
+func describeMissing(c streamview.Consumer, name string) *fault.Error {
+	switch {
+	case !c.Missing:
+		return nil
+	case !c.HasSettings():
+		return &fault.Error{What: "NATS lists consumer " + name + " as missing: the consumer hasn't answered, " +
+			"so it isn't known whether it is durable, nor whether it gets the relay's events"}
+	}
+	return &fault.Error{What: "NATS lists consumer " + name + " as missing: it gets no messages, and its backlog isn't known"}
+}
+
+func describeUnmatched(c streamview.Consumer, name string) *fault.Error {
+	if !c.IsUnmatched {
+		return nil
+	}
+	return &fault.Error{What: fmt.Sprintf("consumer %s gets no new events with this OUTBOX_SUBJECT: its filter %s matches none of their subjects",
+		name, quote.Cut(strings.Join(c.Filters(), ", ")))}
+}

@@ -1,0 +1,183 @@
+package pipeline
+
+import (
+	"time"
+
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/rowversion"
+	"outbox-relay/internal/outbox/mapping"
+	"outbox-relay/internal/relay/rowread"
+	"outbox-relay/internal/relay/telemetry"
+)
+
+// follower publishes inserted rows when OUTBOX_FOLLOW=rows is set. In that mode, the slot supplies only the rows' ids and
+// order, and their content is read from the table.
+//
+// To read many rows with one query, the queue collects inserts until it is full or the slot is idle. The follower runs in the
+// goroutine that reads the slot.
+type follower struct {
+	publisher *publisher
+	rows      CommittedRows
+	report    telemetry.Reporter
+	sent      *sentRows
+	changes   changes
+
+	// duplicateWindow is the stream's JetStream duplicate window. It is 0 if messages aren't deduplicated by row id.
+	duplicateWindow time.Duration
+	// recordedBefore is set if the relay has rewound its checkpoint to resend messages that the stream lost. It is the
+	// checkpoint's position before the rewind.
+	recordedBefore event.Position
+
+	// readLimit is the maximum number of inserts whose rows are read at once. It shrinks if the rows of several tables exceed
+	// pageRowBytes, since the rest is read in vain.
+	readLimit int
+	hasher    rowversion.Hasher
+
+	// resentInserts has the ids of lost messages that were sent again as inserted, because their rows are gone. They are not logged yet.
+	resentInserts []string
+
+	// hasNamedPause ensures that reportNotSent writes its log line only once per session.
+	hasNamedPause bool
+}
+
+func (in *insert) origin() origin {
+	return origin{position: in.event.Position, index: in.index, version: in.event.RowVersion, xid: in.event.XID}
+}
+
+// pageRowBytes limits the total size of the rows that are read from the table at once.
+const pageRowBytes = 16 << 20
+
+// noteFound remembers which version of a row an earlier session stored in the stream. The row will be marked as published only
+// if it still has that version.
+func (f *follower) noteFound(index uint64, id string, version rowversion.Digest) {
+	_, recorded := f.publisher.tracker.Progress()
+	f.publisher.tracker.SetVersion(index, rowversion.Version{Digest: version})
+	f.sent.add(id, sentRow{index: index, digest: version}, recorded)
+}
+
+// publishRows reads the rows of the first inserts with one query, and sends, skips or parks each in order. It returns how many
+// inserts it has finished, also after an error.
+func (f *follower) publishRows(inserts []insert) (finished int, _ error) {
+	defer f.reportResentInserts()
+	_, recorded := f.publisher.tracker.Progress()
+	readings, err := f.readRows(inserts)
+	if err != nil {
+		return 0, err
+	}
+	for _, r := range readings {
+		if row := r.row(); row != nil && r.insert.foundAt == 0 {
+			f.changes.add(r.insert.origin(), row)
+		}
+	}
+	if err := f.changes.write(f.publisher.ctx, recorded); err != nil {
+		return 0, err
+	}
+	for i, r := range readings {
+		if err := f.publishInsert(r, readings[i+1:], recorded); err != nil {
+			return i, err
+		}
+	}
+	return len(readings), nil
+}
+
+// publishInsert sends the current content of an inserted row. If the row has been deleted, it sends the values from WAL
+// instead. It skips a row that must not be sent, such as a cancelled one.
+//
+// The argument "later" holds the inserts that follow this one. The argument "recorded" is the number of this session's events
+// that the checkpoint covered before the row was read.
+func (f *follower) publishInsert(r reading, later []reading, recorded uint64) error {
+	p := f.publisher
+	e := &r.insert.event
+	row := r.row()
+	was := r.insert.origin()
+	if r.insert.foundAt != 0 {
+		f.noteGoneMessage(was, r.insert.id, r.page)
+		p.markFound(r.insert.index, r.insert.foundAt, e.AggregateType)
+		return nil
+	}
+	reason, err := f.judgeInsert(r, recorded)
+	switch {
+	case err != nil:
+		return err
+	case reason != "":
+		f.reportNotSent(was, r.insert.id, reason)
+		switch reason {
+		case telemetry.Scheduled, telemetry.Reused:
+			p.notePostponed(was.index, &row.Event)
+		case telemetry.Unreadable:
+			p.journal.NoteUnread(r.insert.id)
+			p.notePostponed(was.index, e)
+		}
+		return p.skipEvent(r.insert.index, e.Position.Commit)
+	}
+	if e.Last, err = f.endsTransaction(r.insert, later, recorded); err != nil {
+		return err
+	}
+	if row == nil {
+		f.noteDeletedRow(r.insert)
+		return f.sendWithoutRow(r.insert)
+	}
+	committed := &row.Event
+	committed.Position = e.Position
+	committed.XID = e.XID
+	committed.Commit = e.Commit
+	committed.Last = e.Last
+	return f.sendRow(was, row, r.page, recorded)
+}
+
+// noteGoneMessage handles a row that an earlier session has sent, but whose message is no longer in the stream. If the row is
+// provably unchanged since it was sent, it will be marked as published. Otherwise it stays pending, and is sent again later.
+func (f *follower) noteGoneMessage(was origin, id string, page *rowread.Page) {
+	if page.Unreadable {
+		f.noteUnreadableRow(was, id)
+		return
+	}
+	row := page.Rows[id]
+	if row != nil && f.changes.isAsSent(was, row) {
+		f.noteFound(was.index, id, row.Event.RowVersion.Digest)
+		return
+	}
+	f.publisher.tracker.SetVersion(was.index, rowversion.DontMark)
+	if row != nil && row.Pending() {
+		f.publisher.reportResend(id)
+	}
+}
+
+// sendRow sends a row that was read from the table. The caller must first save the row's version for crash recovery, with
+// changes.add and changes.write.
+func (f *follower) sendRow(was origin, row *mapping.Row, page *rowread.Page, recorded uint64) error {
+	p := f.publisher
+	e := &row.Event
+	index := was.index
+	// A row with status "published" gets here only if NATS has lost its message. Resend it, but don't mark it as published
+	// again. Meanwhile the application might set the row to pending to have it sent once more, and our update would overwrite
+	// that request.
+	if string(e.Status) == "published" {
+		p.tracker.SetVersion(index, rowversion.DontMark)
+	} else {
+		p.tracker.SetVersion(index, e.RowVersion)
+	}
+	f.sent.add(string(e.ID), sentRow{index: index, digest: e.RowVersion.Digest, readAt: page.Now, read: page.Snapshot}, recorded)
+	if f.changes.isDoubtful(was, row) {
+		p.doubts.Store(index, true)
+	}
+	if row.Unprintable != "" {
+		return p.rejectEvent(index, e, row.Unprintable)
+	}
+	return p.sendEvent(index, e)
+}
+
+// sendWithoutRow sends an event with its values from WAL. No row will be marked as published for this event, even if one with
+// the same id is inserted later.
+func (f *follower) sendWithoutRow(in *insert) error {
+	e := &in.event
+	if e.RowVersion == (rowversion.Version{}) {
+		for _, value := range [][]byte{e.AggregateType, e.AggregateID, e.EventType, e.Payload, e.Headers, e.CreatedAt} {
+			f.hasher.Add(value)
+		}
+		e.RowVersion.Digest = f.hasher.Sum()
+	}
+	f.publisher.tracker.SetVersion(in.index, rowversion.DontMark)
+	e.Emitted = true
+	return f.publisher.sendInsert(in.index, e, in.missing, in.defect)
+}

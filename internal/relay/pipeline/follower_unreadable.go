@@ -1,0 +1,57 @@
+package pipeline
+
+// If one of several tables stays locked, the relay normally skips its rows. They stay pending, and the periodic search for pending
+// rows publishes them later. This file has the two cases in which that would lose or repeat an event.
+
+import (
+	"slices"
+	"time"
+
+	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/event/rowversion"
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/relay/rowread"
+)
+
+// readPages reads the wanted rows, and returns a page for each table.
+//
+// If an insert is being resent because the stream has lost its message, readPages waits until its table can be read. The row is
+// already marked as published, so no search for pending rows would find it later.
+func (f *follower) readPages(groups tableGroups, xid uint32) ([]*rowread.Page, error) {
+	p := f.publisher
+	if len(groups.wanted) == 0 {
+		return nil, nil
+	}
+	if f.isRepeat(&groups.first[0].event) {
+		defer f.report.Board.Clear(problem.RequestAwaitsLock, "")
+	}
+	for {
+		pages, err := f.rows.Read(p.ctx, groups.wanted, xid, p.sender.LargestEvent(), pageRowBytes)
+		// Resent inserts come before all others, so only the first unreadable table needs the test.
+		table := slices.IndexFunc(pages, func(page *rowread.Page) bool { return page.Unreadable })
+		if table < 0 || !f.isRepeat(&groups.first[table].event) {
+			return pages, err
+		}
+		f.report.Board.Raise(problem.RequestAwaitsLock, "", "id", groups.first[table].id)
+		if err := wait.For(p.ctx, time.Second); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// noteUnreadableRow handles an event that an earlier session has stored, if its message has left the stream and its row can't be
+// read now. Leaving the row pending would repeat the event. So the relay notes which version of the row was sent, and marks the
+// row as published later if it still has that version.
+func (f *follower) noteUnreadableRow(was origin, id string) {
+	sent := f.changes.sentVersion(was)
+	if sent.Digest == (rowversion.Digest{}) {
+		// An unknown version must not match every row.
+		sent.Digest = rowversion.None.Digest
+	}
+	if sent.Digest == rowversion.None.Digest {
+		f.publisher.reportResend(id)
+	}
+	_, recorded := f.publisher.tracker.Progress()
+	f.publisher.tracker.SetVersion(was.index, sent)
+	f.sent.add(id, sentRow{index: was.index, digest: sent.Digest}, recorded)
+}

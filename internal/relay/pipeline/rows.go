@@ -1,0 +1,255 @@
+package pipeline
+
+import (
+	"cmp"
+	"errors"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/checkpoint/skipped"
+	"outbox-relay/internal/base/progress"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/rowversion"
+	"outbox-relay/internal/outbox/mapping"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/relay/decoding"
+	"outbox-relay/internal/relay/errclass"
+	"outbox-relay/internal/relay/telemetry"
+)
+
+// tableRows publishes the rows that the slot doesn't deliver: those of retries, replays and backfills. It runs in the goroutine
+// that reads the slot.
+//
+// It works in batches. It first saves a batch's row ids in Postgres, and then sends the rows in that order, while no other
+// event is in flight. After a crash, the relay can therefore compare the saved ids with the stream's last messages, to see how
+// far the batch got.
+type tableRows struct {
+	publisher *publisher
+	// follower is nil with OUTBOX_FOLLOW=inserts.
+	follower *follower
+	journal  Journal
+	rows     Rows
+	list     BacklogList
+	report   telemetry.Reporter
+	// terminal shows the progress bar of a backfill. If it is nil, progress is logged.
+	terminal *progress.Terminal
+	// backlog yields the ids of the rows to backfill. It is nil if there is no backfill, or if these ids are already stored in Postgres.
+	backlog Backlog
+	// number counts the rows of the backfill so far. It is used to number their messages.
+	number uint64
+}
+
+// publishRequest publishes the rows of a retry or replay request, and waits until the results are recorded in Postgres. The
+// argument "end" becomes the position of the last row.
+//
+// A retry skips rows whose status or number of attempts has changed since the request. This avoids duplicates, because a newer
+// request may include the same rows.
+func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Request) error {
+	p := t.publisher
+	if err := p.drain(); err != nil {
+		return err
+	}
+	if err := p.gate.Await(p.ctx, xid, end.Commit); err != nil {
+		return err
+	}
+	states, err := t.rows.States(p.ctx, r.IDs, r.Run != "")
+	if errors.Is(err, errclass.ErrPostponed) {
+		return p.skipRequest(end, xid)
+	}
+	// The rows can't be read: either an id is invalid in the database's encoding, or one of several outbox tables is
+	// unreadable. Skip the request, so that it doesn't block all later events.
+	if postgres.IsInvalidValue(err) || t.rows.FailsAlone(err) {
+		t.ignoreRequest(err, end)
+		t.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: end})
+		return p.skipRequest(end, xid)
+	}
+	if err != nil {
+		return err
+	}
+	batch := record.TableBatch{Source: record.Retry, Run: r.Run, End: end}
+	if r.Run != "" {
+		batch.Source = record.Replay
+	}
+	for i, id := range r.IDs {
+		if state, ok := states[id]; ok && (r.Run != "" || state.Status == "pending" && state.Attempts == r.Attempts[i]) {
+			batch.IDs = append(batch.IDs, id)
+			batch.Versions = append(batch.Versions, state.Version)
+		}
+	}
+	t.reportRequest(batch, len(r.IDs)-len(batch.IDs))
+	if len(batch.IDs) == 0 {
+		return p.skipRequest(end, xid)
+	}
+	// Read the size limits again: an event that was too large may fit now.
+	if err := p.sender.Refresh(p.ctx); err != nil {
+		return err
+	}
+	if err := t.journal.BeginBatch(p.ctx, batch); err != nil {
+		return err
+	}
+	// Rerun the health checks afterwards. If the retry succeeds, their warning about parked events may be out of date.
+	defer t.report.Board.AskForSurvey()
+	return t.publishBatch(batch, nil)
+}
+
+// reportRequest logs how many rows of a request are published, and how many are left out.
+func (t *tableRows) reportRequest(b record.TableBatch, leftOut int) {
+	if len(b.IDs) > 0 {
+		t.report.Log.Info("publishing requested rows", "source", string(b.Source), "events", len(b.IDs), "position", b.End.String(), "run", b.Run)
+	}
+	if leftOut > 0 {
+		t.report.Metrics.Unmatched.Add(float64(leftOut))
+		t.report.Log.Warn("skipped requested rows: deleted or changed since",
+			"source", string(b.Source), "left_out", leftOut, "position", b.End.String(), "run", b.Run)
+	}
+}
+
+// ignoreRequest logs and counts a retry or replay request that is unreadable or wrongly signed. The relay carries on, since
+// otherwise anybody could stop it with a bad request.
+func (t *tableRows) ignoreRequest(err error, at event.Position) {
+	t.report.Metrics.Unmatched.Inc()
+	t.report.Log.Warn("ignored a request to publish rows", "error", err, "commit_lsn", at.Commit.String())
+}
+
+// resumeBatch publishes the rest of a batch that an earlier session left unfinished.
+func (t *tableRows) resumeBatch(b record.TableBatch) error {
+	if err := t.journal.ResumeBatch(t.publisher.ctx, b); err != nil {
+		return err
+	}
+	t.report.Log.Info("resuming an unfinished batch of rows from the table", "source", string(b.Source), "events", len(b.Left()))
+	return t.publishBatch(b, nil)
+}
+
+// publishBatch publishes the remaining rows of a batch, and waits until their outcomes are recorded in Postgres. The batch must
+// have been saved with BeginBatch. The progress argument may be nil.
+func (t *tableRows) publishBatch(b record.TableBatch, progress *backfillProgress) error {
+	t.publisher.source = b.Source
+	for place := b.Done; place < len(b.IDs); {
+		n, err := t.publishPage(b, place)
+		if err != nil {
+			return err
+		}
+		place += n
+		if progress != nil {
+			progress.add(n)
+		}
+	}
+	if err := t.publisher.drain(); err != nil {
+		return err
+	}
+	t.publisher.source = "" // all of the batch's events are finished
+	return nil
+}
+
+// publishPage reads as many of the batch's rows as fit into one query, starting at b.IDs[place], and publishes them. It returns
+// how many ids it has handled.
+func (t *tableRows) publishPage(b record.TableBatch, place int) (int, error) {
+	// Parked events stay in memory until they are written to Postgres. If they are large, wait for that write before reading more rows.
+	if parked := t.publisher.barrier.bytes; parked > barrierBytes {
+		if err := t.publisher.awaitBarrier(); err != nil {
+			return 0, err
+		}
+		decoding.CollectGarbageFor(parked)
+	}
+	// Send buffered messages now, so that they don't wait for the query.
+	t.publisher.sender.Flush()
+	if t.follower != nil && b.Source != record.Replay {
+		return t.publishFollowedPage(b, place)
+	}
+	rows, n, err := t.readRows(b.IDs[place:])
+	for i := place; i < place+n && err == nil; i++ {
+		err = t.publishRow(b, i, rows[b.IDs[i]])
+	}
+	return n, err
+}
+
+// readRows reads the rows with the given ids, up to a size limit. It also returns how many of the ids it got through. Rows that
+// must be skipped, such as deleted ones, are missing from the map.
+func (t *tableRows) readRows(ids []string) (map[string]*mapping.Row, int, error) {
+	isReplay := t.publisher.source == record.Replay
+	rows, n, err := t.rows.Read(t.publisher.ctx, ids, t.publisher.sender.LargestEvent(), isReplay)
+	switch {
+	case isReplay && t.rows.FailsAlone(err):
+		t.ignoreRequest(err, t.publisher.position)
+		t.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: t.publisher.position})
+		return nil, len(ids), nil
+	case errors.Is(err, errclass.ErrPostponed):
+		// The table can't be read now, so its rows are left to a later backfill. All remaining ids belong to the same table, so
+		// skip them all.
+		return nil, len(ids), nil
+	}
+	return rows, n, err
+}
+
+// trackRow registers the row b.IDs[place] with the checkpoint.Tracker. If the row's message is already in the stream, trackRow
+// also returns that message.
+//
+// Only the last row of a batch advances the checkpoint's position. So the checkpoint can't pass a retry or replay request until
+// all requested rows are done.
+func (t *tableRows) trackRow(b record.TableBatch, place int) (index uint64, m foundMessage, isStored bool, err error) {
+	p := t.publisher
+	if err := p.stopIfOnlyRecording(); err != nil {
+		return 0, m, false, err
+	}
+	at := t.publisher.position
+	id := []byte(event.MessageID(b.IDs[place], b.Run))
+	if place == len(b.IDs)-1 {
+		at = b.End
+	}
+	if index, err = p.tracker.Add(p.ctx, at, 0, id); err == nil {
+		m, isStored = p.findStored(at, id, nil)
+	}
+	return index, m, isStored, err
+}
+
+// aggregateTypeOf returns the row's aggregate type, or nil if the row was deleted.
+func aggregateTypeOf(row *mapping.Row) []byte {
+	if row == nil {
+		return nil
+	}
+	return row.Event.AggregateType
+}
+
+// publishRow publishes the row b.IDs[place]. It skips a deleted row. Except in a replay, it also skips a row that is no longer pending.
+func (t *tableRows) publishRow(b record.TableBatch, place int, row *mapping.Row) error {
+	p := t.publisher
+	// Call messagePosition even if the row won't be sent, because the call also advances the backfill's row counter.
+	position := t.messagePosition(b, place)
+	index, m, isStored, err := t.trackRow(b, place)
+	if err != nil {
+		return err
+	}
+	switch {
+	// This is a replay with OUTBOX_FOLLOW=rows. Don't mark the row as published. The application might have set it to pending
+	// to have it sent once more, and our update would overwrite that request.
+	case t.follower != nil && (row == nil || string(row.Event.Status) == "published" || isStored && string(row.Event.Status) != "failed"):
+		p.tracker.SetVersion(index, rowversion.DontMark)
+	case isStored && t.follower != nil:
+		// An earlier session has already replayed this failed row. Mark the row as published only if it hasn't changed since.
+		p.tracker.SetVersion(index, rowversion.Version{Digest: cmp.Or(m.version, rowversion.DontMark.Digest)})
+	case row != nil:
+		p.tracker.SetVersion(index, row.Event.RowVersion)
+	}
+	if isStored {
+		p.markFound(index, m.sequence, aggregateTypeOf(row))
+		return nil
+	}
+	if row == nil || b.Run == "" && !row.Pending() {
+		return p.skipEvent(index, p.position.Commit)
+	}
+	e := &row.Event
+	e.Run = b.Run
+	e.Position = position
+	if row.Unprintable != "" {
+		return p.rejectEvent(index, e, row.Unprintable)
+	}
+	return p.sendEvent(index, e)
+}
+
+// messagePosition returns the position for the message's headers. Rows of a backfill have no commit LSN, and get only a running number.
+func (t *tableRows) messagePosition(b record.TableBatch, place int) event.Position {
+	if b.Source == record.Backfill {
+		t.number++
+		return event.Position{Ordinal: t.number}
+	}
+	return event.Position{Commit: b.End.Commit, Ordinal: b.End.Ordinal - uint64(len(b.IDs)-1-place)}
+}

@@ -1,0 +1,139 @@
+package pipeline
+
+import (
+	"errors"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/event/rowversion"
+	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/relay/errclass"
+	"outbox-relay/internal/relay/rowread"
+	"outbox-relay/internal/relay/telemetry"
+)
+
+// This file has the methods of tableRows that are used only with OUTBOX_FOLLOW=rows.
+
+// readStates reads the states of rows of one table. If the table can't be read at present, the result is empty.
+func (t *tableRows) readStates(ids []string) (map[string]outbox.RowState, error) {
+	states, err := t.rows.States(t.publisher.ctx, ids, false)
+	if errors.Is(err, errclass.ErrPostponed) {
+		return nil, nil
+	}
+	return states, err
+}
+
+// selectPending returns the batch without the rows that are no longer pending. It also fills in b.Versions for the remaining rows.
+func (t *tableRows) selectPending(b record.TableBatch) (record.TableBatch, error) {
+	ids := b.IDs
+	states, err := t.readStates(ids)
+	b.IDs = nil
+	for _, id := range ids {
+		if state := states[id]; state.Status == "pending" {
+			b.IDs = append(b.IDs, id)
+			b.Versions = append(b.Versions, state.Version)
+		}
+	}
+	return b, err
+}
+
+// addVersions reads the current versions of the batch's rows into b.Versions. After a crash, the versions show whether a row
+// has changed since it was sent, even if its message has left the stream.
+func (t *tableRows) addVersions(b *record.TableBatch) error {
+	if t.follower == nil {
+		return nil
+	}
+	states, err := t.readStates(b.IDs)
+	for _, id := range b.IDs {
+		b.Versions = append(b.Versions, states[id].Version)
+	}
+	return err
+}
+
+// publishFollowedPage is publishPage for OUTBOX_FOLLOW=rows. It reads as many rows as fit into one query, starting at
+// b.IDs[place], and publishes them. It returns how many ids it has handled.
+func (t *tableRows) publishFollowedPage(b record.TableBatch, place int) (int, error) {
+	p := t.publisher
+	_, recorded := p.tracker.Progress()
+	wanted := rowread.Wanted{IDs: b.IDs[place:min(place+pageInserts, len(b.IDs))]}
+	pages, err := t.follower.rows.Read(p.ctx, []rowread.Wanted{wanted}, 0, p.sender.LargestEvent(), pageRowBytes)
+	if err != nil {
+		return 0, err
+	}
+	page := pages[0]
+	for i := range page.Answered {
+		if err := t.publishFollowedRow(b, place+i, page, recorded); err != nil {
+			return 0, err
+		}
+	}
+	return page.Answered, nil
+}
+
+// publishFollowedRow publishes the row b.IDs[place] if it is still pending and due, and the stream doesn't have it yet.
+func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *rowread.Page, recorded uint64) error {
+	p := t.publisher
+	f := t.follower
+	id := b.IDs[place]
+	row := page.Rows[id]
+	position := t.messagePosition(b, place)
+	index, m, isStored, err := t.trackRow(b, place)
+	announced := origin{position: position, index: index}
+	if place < len(b.Versions) {
+		announced.version = rowversion.Parse(b.Versions[place])
+	}
+	switch {
+	case err != nil:
+		return err
+	case isStored && m.hasVersion():
+		f.noteFound(index, id, m.version)
+	case isStored:
+		f.noteGoneMessage(announced, id, page)
+	}
+	if isStored {
+		p.markFound(index, m.sequence, aggregateTypeOf(row))
+		return nil
+	}
+	if reason := judgeRow(row, page, nil); reason != "" {
+		f.reportNotSent(announced, id, reason)
+		switch reason {
+		case telemetry.Scheduled:
+			p.notePostponed(index, &row.Event)
+		case telemetry.Unreadable:
+			// The row stays pending, and its aggregate is unknown.
+			p.barrier.raiseTo(index)
+		}
+		return p.skipEvent(index, p.position.Commit)
+	}
+	e := &row.Event
+	switch isReverted, err := t.holdIfReverted(b, e, recorded); {
+	case err != nil:
+		return err
+	case isReverted:
+		return p.skipEvent(index, p.position.Commit)
+	}
+	e.Run = b.Run
+	e.Swept = b.Source == record.Sweep
+	e.Position = position
+	f.changes.add(announced, row)
+	if err := f.changes.write(p.ctx, recorded); err != nil {
+		return err
+	}
+	if last, wasSent := f.sent.find(id); wasSent && !last.isRejected && e.Swept {
+		t.report.RowSentAgain(id, last.digest != e.RowVersion.Digest)
+	}
+	return f.sendRow(announced, row, page, recorded)
+}
+
+// holdIfReverted reports whether a row that the sweeper found was already sent, and is pending only because a trigger has
+// reverted the relay's update. Such a row is excluded from later sweeps.
+func (t *tableRows) holdIfReverted(b record.TableBatch, e *event.Event, recorded uint64) (bool, error) {
+	f := t.follower
+	id := string(e.ID)
+	last, wasSent := f.sent.find(id)
+	if b.Source != record.Sweep || !wasSent || last.digest != e.RowVersion.Digest {
+		return false, nil
+	}
+	// Refresh the row's entry in the cache of sent rows. If it were evicted, a later search would find the row pending and send it again.
+	f.sent.add(id, last, recorded)
+	return f.rows.HoldIfReverted(t.publisher.ctx, id, e.RowVersion)
+}

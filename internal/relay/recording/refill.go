@@ -1,0 +1,43 @@
+package recording
+
+import (
+	"context"
+	"math"
+
+	"outbox-relay/checkpoint/provenance"
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/relay/endpoints"
+)
+
+// LostList is the list of messages that a refill sends again. It implements pipeline.LostList on the recorder's connection, and
+// its methods are documented there.
+type LostList struct{ recorder *Recorder }
+
+// NewLostList returns the list of lost messages for the recorder's slot.
+func NewLostList(r *Recorder) LostList { return LostList{r} }
+
+// ListLost returns a page of the messages that wait.
+func (l LostList) ListLost(ctx context.Context, offset int) ([]record.LostMessage, error) {
+	return query(ctx, l.recorder, func(ctx context.Context, db *endpoints.Database) ([]record.LostMessage, error) {
+		return db.Store.ListLost(ctx, offset, record.RefillPage)
+	})
+}
+
+// ListStored returns a page of the recent messages that the stream has, the newest first.
+func (l LostList) ListStored(ctx context.Context) ([]record.Message, error) {
+	return query(ctx, l.recorder, func(ctx context.Context, db *endpoints.Database) ([]record.Message, error) {
+		return db.Store.ListRecent(ctx, math.MaxInt64, record.RefillPage)
+	})
+}
+
+// NoteGivenUp records that a lost event can't be sent again.
+func (l LostList) NoteGivenUp(ctx context.Context, name string) error {
+	return l.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
+		return l.recorder.incidents.store(ctx, db, provenance.LostEvents, []string{name})
+	})
+}
+
+// EndRefill records that no message waits any more.
+func (l LostList) EndRefill(ctx context.Context) error {
+	return l.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.EndRefill(ctx) })
+}
