@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"outbox-relay/internal/base/seqset"
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/event/rowversion"
 )
 
@@ -19,11 +20,8 @@ type Message struct {
 	Version rowversion.Digest
 }
 
-// SweepRunPrefix begins the name of each sweep.
-const SweepRunPrefix = "sweep-"
-
 // IsSwept reports whether a sweep has sent the message.
-func (m Message) IsSwept() bool { return strings.HasPrefix(m.Run, SweepRunPrefix) }
+func (m Message) IsSwept() bool { return strings.HasPrefix(m.Run, event.SweepRunPrefix) }
 
 // RefillPage is how many lost messages a refill sends before it waits for their record.
 const RefillPage = 4096

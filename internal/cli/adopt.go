@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -11,14 +10,19 @@ import (
 	"outbox-relay/internal/recovery/adoption"
 )
 
-// adoptDecisions are the flags of adopt that accept a harm. The last two can't be combined with any other.
-var adoptDecisions = []struct{ flag, usage string }{
-	{"stream-lost", "the stream was deleted, or has lost messages: continue without them"},
-	{"stream-end", "continue after the stream's last message; events can repeat"},
-	{"skip-missed", "continue without the rows that the slot has missed"},
-	{"start-over", "drop the slot, and begin with a new one; events can be lost"},
-	{"publish-again", "let changed variables publish rows that were published before, or are scheduled"},
-	{"forget-publishers", "only record that nobody else publishes to the stream any more"},
+// adoptDecisions are the flags of adopt that accept a harm. One without a consent is a job of its own, and can't be combined
+// with any other.
+var adoptDecisions = []struct {
+	flag    string
+	consent adoption.Flags
+	usage   string
+}{
+	{"stream-lost", adoption.StreamLost, "the stream was deleted, or has lost messages: continue without them"},
+	{"stream-end", adoption.StreamEnd, "continue after the stream's last message; events can repeat"},
+	{"skip-missed", adoption.SkipMissed, "continue without the rows that the slot has missed"},
+	{"start-over", adoption.StartOver, "drop the slot, and begin with a new one; events can be lost"},
+	{"publish-again", 0, "let changed variables publish rows that were published before, or are scheduled"},
+	{"forget-publishers", 0, "only record that nobody else publishes to the stream any more"},
 }
 
 func newAdoptCommand(std streams) *cobra.Command {
@@ -30,22 +34,19 @@ func newAdoptCommand(std streams) *cobra.Command {
 		Example: "outbox-relay adopt --dry-run\noutbox-relay adopt --stream-lost --dry-run",
 		Args:    rejectArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			var names []string
-			for _, decision := range adoptDecisions {
-				if isSet, _ := cmd.Flags().GetBool(decision.flag); isSet {
-					names = append(names, decision.flag)
-				}
+			var err error
+			if adopt.Flags, err = readAdoptFlags(cmd); err != nil {
+				return err
 			}
-			if _, err := adoption.ParseFlags(names); err != nil && len(names) > 1 {
-				return newUsageError(cmd, "pass only one of --"+names[0]+" and --"+names[len(names)-1])
-			}
-			adopt.Override = strings.Join(names, " ")
 			return runWithConfig(std, func(ctx context.Context, cfg config.Config) error {
-				if adopt.Override == "forget-publishers" {
+				if isFlagSet(cmd, "forget-publishers") {
 					return newAdmin(cfg, std).ForgetPublishers(ctx, adopt.DryRun, adopt.Yes)
 				}
 				adopt.Config = cfg.Relay
 				adopt.Log = newLogger(cfg.Log, std.err)
+				if isFlagSet(cmd, "publish-again") {
+					return adopt.PublishAgain(ctx)
+				}
 				return adopt.Run(ctx)
 			})
 		},
@@ -53,10 +54,36 @@ func newAdoptCommand(std streams) *cobra.Command {
 	flags := cmd.Flags()
 	flags.BoolVar(&adopt.DryRun, "dry-run", false, "only show what it finds and would do")
 	flags.DurationVar(&adopt.Wait, "wait", adoption.DefaultSilence, "take over only after no relay has published for this `DURATION`\n(default 1m; a running relay can take 30s to stop)")
-	flags.BoolVar(&adopt.IDsKept, "ids-kept", false, "the restored rows have their old ids: don't check that")
+	flags.Bool("ids-kept", false, "the restored rows have their old ids: don't check that")
 	for _, decision := range adoptDecisions {
 		flags.Bool(decision.flag, false, decision.usage)
 	}
 	flags.BoolVar(&adopt.Yes, "yes", false, "do not ask")
 	return cmd
+}
+
+// readAdoptFlags returns the harms that the command line accepts, or an error if its flags can't be combined.
+func readAdoptFlags(cmd *cobra.Command) (adoption.Flags, error) {
+	var flags adoption.Flags
+	var names []string
+	hasOwnJob := false
+	for _, decision := range adoptDecisions {
+		if isFlagSet(cmd, decision.flag) {
+			flags |= decision.consent
+			names = append(names, decision.flag)
+			hasOwnJob = hasOwnJob || decision.consent == 0
+		}
+	}
+	if hasOwnJob && len(names) > 1 {
+		return 0, newUsageError(cmd, "pass only one of --"+names[0]+" and --"+names[len(names)-1])
+	}
+	if isFlagSet(cmd, "ids-kept") {
+		flags |= adoption.IDsKept
+	}
+	return flags, nil
+}
+
+func isFlagSet(cmd *cobra.Command, name string) bool {
+	isSet, _ := cmd.Flags().GetBool(name)
+	return isSet
 }

@@ -19,10 +19,10 @@ import (
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/cli/detect"
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/dial"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/ops/readers"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/relay/endpoints"
 )
 
 func newInitCommand(std streams) *cobra.Command {
@@ -155,7 +155,7 @@ func connectReadOnly(ctx context.Context) (*pgx.Conn, error) {
 	if err != nil {
 		return nil, newConfigError(err)
 	}
-	return dial.PostgresForRows(ctx, url, map[string]string{"application_name": "outbox-relay init", "default_transaction_read_only": "on",
+	return endpoints.ConnectCommandForRows(ctx, url, map[string]string{"application_name": "outbox-relay init", "default_transaction_read_only": "on",
 		"lock_timeout": postgres.ShortLockWait, "jit": "off"})
 }
 

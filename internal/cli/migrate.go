@@ -15,11 +15,11 @@ import (
 	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/internal/base/progress"
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/dial"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/relay/endpoints"
 	"outbox-relay/migrations"
 )
 
@@ -72,7 +72,7 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	if err != nil {
 		return err
 	}
-	conn, err := dial.Postgres(ctx, url, nil)
+	conn, err := endpoints.ConnectCommand(ctx, url, nil)
 	if err != nil {
 		return err
 	}

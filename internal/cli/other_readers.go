@@ -9,10 +9,10 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/dial"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/ops/readers"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/relay/endpoints"
 )
 
 // otherReadersTimeout is the longest that the check of other readers delays migrate.
@@ -29,7 +29,7 @@ func checkOtherReaders(ctx context.Context, cfg config.Config) ([]*fault.Error, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, otherReadersTimeout)
 	defer cancel()
-	conn, err := dial.Postgres(ctx, url, map[string]string{"lock_timeout": postgres.ShortLockWait, "jit": "off"})
+	conn, err := endpoints.ConnectCommand(ctx, url, map[string]string{"lock_timeout": postgres.ShortLockWait, "jit": "off"})
 	if err != nil {
 		return nil, err
 	}

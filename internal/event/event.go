@@ -36,6 +36,10 @@ type Event struct {
 	RowVersion rowversion.Version // its outcome is written only to a row that has this version
 }
 
+// SweepRunPrefix begins the run of a sweep. Like the run of a replay, it is part of the messages' ids, so that they pass
+// the duplicate window.
+const SweepRunPrefix = "sweep-"
+
 // MessageID is the Nats-Msg-Id of the event's message: of a replay one of its
 // own, and the same however often it is sent.
 func (e *Event) MessageID() string { return MessageID(string(e.ID), e.Run) }

@@ -3,9 +3,9 @@ package ops
 import (
 	"context"
 
-	"outbox-relay/internal/dial"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/relay/endpoints"
 )
 
 // findLocks returns no locks if it fails, since they only explain a wait. It opens its own connection: the command may have none
@@ -15,7 +15,7 @@ func (a Admin) findLocks(ctx context.Context) []inspect.Lock {
 	if err != nil {
 		return nil
 	}
-	conn, err := dial.PostgresForRows(ctx, url, map[string]string{"lock_timeout": postgres.ShortLockWait, "jit": "off"})
+	conn, err := endpoints.ConnectCommandForRows(ctx, url, map[string]string{"lock_timeout": postgres.ShortLockWait, "jit": "off"})
 	if err != nil {
 		return nil
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/sink/route"
 )
 
 // checkCluster refuses a checkpoint that neither this cluster nor one of its ancestors has written, and a
@@ -12,7 +13,7 @@ import (
 func (f Facts) checkCluster() error {
 	cp, server := f.Checkpoint, f.Server
 	switch {
-	case f.moved().Rows:
+	case f.Checkpoint.SystemID != f.Server.SystemID:
 		return &fault.Error{
 			What: fmt.Sprintf("the checkpoint was written by Postgres cluster %s and this is %s: the database was restored from a dump, upgraded or copied", cp.SystemID, server.SystemID),
 			Remedy: "check OUTBOX_POSTGRES_URL, and keep a test copy away from the original's NATS; " +
@@ -38,7 +39,7 @@ func (f Facts) checkTimeline() error {
 
 // checkStreamName refuses another stream than the checkpoint's, whose sequences mean nothing there.
 func (f Facts) checkStreamName() error {
-	if !f.moved().Stream {
+	if !f.isStreamRenamed() {
 		return nil
 	}
 	return &fault.Error{What: fmt.Sprintf("the checkpoint belongs to stream %s and OUTBOX_STREAM is %s: one slot has one stream", f.Checkpoint.Stream, f.Outbox.Stream),
@@ -128,4 +129,12 @@ func (o Outbox) RestartFault(what, remedy string, cause error) error {
 // Restart returns the last remedy: to start again with a new slot.
 func (o Outbox) Restart() string {
 	return "run `outbox-relay adopt --start-over`, which says which events that loses or repeats, and asks"
+}
+
+// isStreamRenamed reports whether the checkpoint names another stream than the configuration. A change of the stream mode
+// doesn't count, since a start makes that change by itself.
+func (f Facts) isStreamRenamed() bool {
+	was := f.Checkpoint.Stream
+	now := f.Outbox.Stream
+	return was != now && was != route.AnyStream && now != route.AnyStream
 }

@@ -12,11 +12,11 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/base/devname"
 	"outbox-relay/internal/base/wait"
-	"outbox-relay/internal/dial"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/relay"
+	"outbox-relay/internal/relay/endpoints"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
 )
@@ -36,7 +36,7 @@ func openDatabase(ctx context.Context, c relay.Config, patience time.Duration) (
 	if err != nil {
 		return nil, err
 	}
-	conn, err := dial.Postgres(ctx, url, map[string]string{"application_name": "outbox-relay dev", "jit": "off"})
+	conn, err := endpoints.ConnectCommand(ctx, url, map[string]string{"application_name": "outbox-relay dev", "jit": "off"})
 	switch {
 	case err != nil && isLoginRefused(err):
 		return nil, err
@@ -60,7 +60,7 @@ func isLoginRefused(err error) bool {
 // lock names the slot and the connection, and takes the lock.
 func (db *database) lock(ctx context.Context, patience time.Duration) error {
 	if !postgres.SessionOf(db.conn.PgConn()).IsOwn { // other clients would inherit the name and the lock
-		return relay.ExplainConnect(postgres.ErrSharedSession)
+		return endpoints.ExplainConnect(postgres.ErrSharedSession)
 	}
 	err := db.conn.QueryRow(ctx, `select pg_catalog.current_database(), system_identifier::text from pg_catalog.pg_control_system()`).Scan(&db.name, &db.system)
 	if err != nil {

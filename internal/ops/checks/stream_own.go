@@ -16,7 +16,6 @@ import (
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/relay"
-	"outbox-relay/internal/transit"
 	"outbox-relay/sink"
 	"outbox-relay/sink/route"
 	"outbox-relay/sink/window"
@@ -211,7 +210,7 @@ func judgeStreamCheckpoint(ctx context.Context, f *facts.Set) (Result, error) {
 // hasGoneMessagesOfOtherEvents reports whether a relay with another marker has crashed, and its first unrecorded message is gone.
 // Other checks report the errors.
 func hasGoneMessagesOfOtherEvents(ctx context.Context, f *facts.Set, cp record.Checkpoint) bool {
-	if transit.StoppedCleanly(cp) || f.HasRunningRelay(ctx) {
+	if recovery.StoppedCleanly(cp) || f.HasRunningRelay(ctx) {
 		return false
 	}
 	earlier, _ := facts.AskTables(ctx, f, tableset.ReadEarlier)

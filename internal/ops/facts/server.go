@@ -10,14 +10,14 @@ import (
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/relay"
+	"outbox-relay/internal/relay/endpoints"
 	"outbox-relay/replication"
 )
 
 // Postgres describes the connection, and the server at its end.
 type Postgres struct {
 	Config   *pgx.ConnConfig
-	Server   relay.Server
+	Server   endpoints.Server
 	Database string
 	Encoding string
 }

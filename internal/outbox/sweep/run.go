@@ -5,22 +5,21 @@ import (
 	"strings"
 	"time"
 
-	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/event"
 )
 
-// runPrefix begins the run of a sweep. As that of a replay, it is part of its messages' ids, so that they pass the duplicate window.
-const runPrefix = record.SweepRunPrefix
-
 // Run returns the run of the sweep whose request has committed at that time. Inboxes read the time from it, so the format must stay.
-func Run(commit time.Time) string { return runPrefix + strconv.FormatInt(commit.UnixMicro(), 36) }
+func Run(commit time.Time) string {
+	return event.SweepRunPrefix + strconv.FormatInt(commit.UnixMicro(), 36)
+}
 
 // RowID returns the id of a swept message's row. Any other id stays as it is.
 func RowID(messageID string) (id string, isSwept bool) {
-	at := strings.LastIndex(messageID, ":"+runPrefix)
+	at := strings.LastIndex(messageID, ":"+event.SweepRunPrefix)
 	if at < 0 {
 		return messageID, false
 	}
-	if _, err := strconv.ParseUint(messageID[at+1+len(runPrefix):], 36, 64); err != nil {
+	if _, err := strconv.ParseUint(messageID[at+1+len(event.SweepRunPrefix):], 36, 64); err != nil {
 		return messageID, false
 	}
 	return messageID[:at], true

@@ -181,7 +181,7 @@ func (s *state) followAdvice(t *testing.T, advice string, flags Flags) Flags {
 		return flags
 	}
 	command, _, _ := strings.Cut(commands[0], "`")
-	flags, err := ParseFlags(strings.Split(command, " --")[1:])
+	flags, err := parseFlags(strings.Split(command, " --")[1:])
 	if err != nil || len(commands) > 1 {
 		t.Fatalf("the advice doesn't name one command: %s", advice)
 	}

@@ -1,8 +1,6 @@
 package adoption
 
 import (
-	"fmt"
-	"slices"
 	"strings"
 )
 
@@ -20,21 +18,6 @@ const (
 
 // flagNames is in the order of the constants.
 var flagNames = []string{"stream-lost", "stream-end", "skip-missed", "start-over", "ids-kept"}
-
-// PublishAgain is the name of a flag that needs no plan. It only records a consent, and works next to a running relay.
-const PublishAgain = "publish-again"
-
-// ParseFlags returns the flags with these names, which have no leading dashes.
-func ParseFlags(names []string) (flags Flags, _ error) {
-	for _, name := range names {
-		i := slices.Index(flagNames, name)
-		if i < 0 {
-			return 0, fmt.Errorf("nothing was done: adopt has no flag --%s", name)
-		}
-		flags |= 1 << i
-	}
-	return flags, nil
-}
 
 func (f Flags) containsAll(other Flags) bool { return f&other == other }
 

@@ -7,7 +7,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/transit"
+	"outbox-relay/internal/recovery"
 )
 
 // obstacle is a fact that stops the relay until the operator accepts a harm.
@@ -103,7 +103,7 @@ func (f Facts) listCopyObstacles() (found []obstacle) {
 
 // hasUntraceableRows reports whether a copied database keeps its rows pending, and the old relay still ran after the copy.
 func (f Facts) hasUntraceableRows() bool {
-	return f.Move.Rows && f.Database.KeepsRows && (!transit.StoppedCleanly(*f.Checkpoint) || f.countLaterMessages() > 0)
+	return f.Move.Rows && f.Database.KeepsRows && (!recovery.StoppedCleanly(*f.Checkpoint) || f.countLaterMessages() > 0)
 }
 
 func (f Facts) describeGoneMessage() obstacle {
@@ -132,7 +132,7 @@ func (f Facts) listSlotObstacles() (found []obstacle) {
 		}
 		found = append(found, obstacle{flag: SkipMissed, alternatives: StartOver, what: fault.Of(f.Slot.Fault).What, caution: checkPostgres})
 	case SlotReplaceable:
-		if f.Stream.FirstGone != 0 && !transit.StoppedCleanly(*f.Checkpoint) {
+		if f.Stream.FirstGone != 0 && !recovery.StoppedCleanly(*f.Checkpoint) {
 			found = append(found, f.describeGoneMessage())
 		}
 	case SlotUsable, SlotMisconfigured:

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -22,7 +23,7 @@ func TestPlans(t *testing.T) {
 		for _, arg := range d.CmdArgs {
 			names = append(names, strings.TrimPrefix(arg.Key, "--"))
 		}
-		flags, err := ParseFlags(names)
+		flags, err := parseFlags(names)
 		if err != nil {
 			return err.Error()
 		}
@@ -104,4 +105,16 @@ func formatPlan(plan Plan) string {
 		lines = append(lines, "warning: "+warning)
 	}
 	return cmp.Or(strings.Join(lines, "\n"), "nothing to do")
+}
+
+// parseFlags returns the flags with these names, which have no leading dashes.
+func parseFlags(names []string) (flags Flags, _ error) {
+	for _, name := range names {
+		i := slices.Index(flagNames, name)
+		if i < 0 {
+			return 0, fmt.Errorf("adopt has no flag --%s", name)
+		}
+		flags |= 1 << i
+	}
+	return flags, nil
 }

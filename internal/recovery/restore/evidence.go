@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/transit"
+	"outbox-relay/internal/recovery"
 	"outbox-relay/sink/window"
 )
 
@@ -86,7 +86,7 @@ func (db Database) isEvidence(m window.Message) bool {
 	wasInterrupted := db.HasRestarted || db.hasNewTimeline()
 	// A relay clears the record of a clean stop before it sends anything. So a message after a clean stop shows that the database has lost
 	// a later update of the checkpoint.
-	followsCleanStop := transit.StoppedCleanly(db.Checkpoint)
+	followsCleanStop := recovery.StoppedCleanly(db.Checkpoint)
 	switch {
 	case m.Gone:
 		return wasInterrupted && !db.ExpectsOthers && (followsCleanStop || db.Slot == NotInSlot)

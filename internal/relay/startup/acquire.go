@@ -10,7 +10,6 @@ import (
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/relay/endpoints"
-	"outbox-relay/internal/transit"
 	"outbox-relay/sink/window"
 )
 
@@ -45,7 +44,7 @@ func acquire(ctx context.Context, e *endpoints.Conns, past *Past, p preparation)
 	// The session's sender then finds the messages that have arrived since.
 	e.Stream = held.stream
 	if !past.Streamed {
-		past.Unclean.Store(!transit.StoppedCleanly(held.checkpoint))
+		past.Unclean.Store(!recovery.StoppedCleanly(held.checkpoint))
 	}
 	loss, err := findLoss(ctx, e, past, held.plan, held.checkpoint, p.inspections)
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/recovery/adoption"
-	"outbox-relay/internal/transit"
 	"outbox-relay/sink/window"
 )
 
@@ -136,7 +136,7 @@ func (a *Adoption) recordMissed(ctx context.Context) error {
 func (a *Adoption) markRows(ctx context.Context) error {
 	e := a.conns
 	// Treat the checkpoint as cleanly stopped, so that recordPart skips gone messages. The operator has consented to that.
-	cp := transit.AfterCleanStop(*a.Facts.Checkpoint)
+	cp := recovery.AfterCleanStop(*a.Facts.Checkpoint)
 	rows, err := loadRowRecorder(ctx, e, cp, nil, reusedIDLog{})
 	if err != nil {
 		return err

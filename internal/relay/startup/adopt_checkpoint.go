@@ -5,9 +5,9 @@ import (
 
 	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/recovery/adoption"
 	"outbox-relay/internal/relay/endpoints"
-	"outbox-relay/internal/transit"
 	"outbox-relay/replication"
 )
 
@@ -80,7 +80,7 @@ func (a *Adoption) skipMissedRows(ctx context.Context) error {
 	cp.Publication = f.Publication
 	cp.Confirmed = max(cp.Confirmed, plan.Confirmed)
 	// The plan sets Foreign in case the missed rows were already published. After a clean stop, none was.
-	cp.Foreign = f.Checkpoint.Foreign || cp.Foreign && !transit.StoppedCleanly(cp)
+	cp.Foreign = f.Checkpoint.Foreign || cp.Foreign && !recovery.StoppedCleanly(cp)
 	return e.DB.Store.Begin(ctx, cp)
 }
 
@@ -182,5 +182,5 @@ func (a *Adoption) renewCheckpoint(ctx context.Context) error {
 		}
 	}
 	// awaitSilence has waited for the previous relay's last messages to arrive.
-	return e.DB.Store.Renew(ctx, transit.AfterCleanStop(cp))
+	return e.DB.Store.Renew(ctx, recovery.AfterCleanStop(cp))
 }

@@ -8,9 +8,9 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/relay/audit"
 	"outbox-relay/internal/relay/endpoints"
-	"outbox-relay/internal/transit"
 	"outbox-relay/sink"
 )
 
@@ -79,7 +79,7 @@ func mayReuseSequences(e *endpoints.Conns, a acquisition, m matching) bool {
 	// OUTBOX_FOLLOW=rows publishes a row's current content, which may have changed since the crash. So a resent message need not be the
 	// same as before.
 	resendsExactly := m.resending != (audit.Resending{}) && !e.DB.Table.Columns.FollowsRows
-	hasUnrecordedEvents := !transit.StoppedCleanly(a.checkpoint) || a.plan.AwaitCopies
+	hasUnrecordedEvents := !recovery.StoppedCleanly(a.checkpoint) || a.plan.AwaitCopies
 	isFirstStart := a.lineage.Checkpoint.Phase == record.Creating || m.facts.LastAdoption().AwaitsStart
 	hasOthers := m.checkpoint.Foreign || m.checkpoint.Others != "" || m.found.Shifted()
 	return a.plan.Forgotten != "" || checkpoint.IsRefilling(a.checkpoint) || isFirstStart || hasOthers || hasUnrecordedEvents && !resendsExactly

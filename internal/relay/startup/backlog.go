@@ -6,8 +6,8 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/relay/endpoints"
-	"outbox-relay/internal/transit"
 )
 
 // This file decides which rows a session publishes from the table before it streams.
@@ -81,7 +81,7 @@ func planBacklog(ctx context.Context, e *endpoints.Conns, a acquisition, created
 		phase:           a.checkpoint.Phase,
 		hasMissed:       a.plan.Missed != "",
 		hasSnapshot:     created.backlog != nil,
-		isSnapshotStale: !transit.StoppedCleanly(a.plan.Checkpoint) || a.slot.latest.plan.Confirmed > created.beginsAt,
+		isSnapshotStale: !recovery.StoppedCleanly(a.plan.Checkpoint) || a.slot.latest.plan.Confirmed > created.beginsAt,
 		needsMore:       db.Tables.NeedsBackfill(),
 		due:             db.Tables.ListBacklogsDue(),
 		unfinished:      db.Tables.UnfinishedBackfill(),

@@ -13,7 +13,6 @@ import (
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/relay/endpoints"
-	"outbox-relay/internal/transit"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
 	"outbox-relay/sink/route"
@@ -224,7 +223,7 @@ func addBackfill(plan recovery.Plan) recovery.Plan {
 	if plan.Action != recovery.Resume {
 		return plan
 	}
-	plan.AwaitCopies = plan.AwaitCopies || !transit.StoppedCleanly(plan.Checkpoint)
+	plan.AwaitCopies = plan.AwaitCopies || !recovery.StoppedCleanly(plan.Checkpoint)
 	if plan.Checkpoint.Phase == record.Streaming {
 		plan.Checkpoint.Phase = record.Backfilling
 		plan.Checkpoint.Backfilled = 0

@@ -13,7 +13,6 @@ import (
 	"outbox-relay/internal/relay/audit"
 	"outbox-relay/internal/relay/endpoints"
 	"outbox-relay/internal/relay/errclass"
-	"outbox-relay/internal/transit"
 	"outbox-relay/sink"
 )
 
@@ -109,7 +108,7 @@ func awaitCopiesBeforeRefill(ctx context.Context, e *endpoints.Conns, recent rec
 		e.Client.AllLanded()
 	}
 	left := time.Until(e.Client.Landing())
-	if left <= 0 || transit.StoppedCleanly(cp) {
+	if left <= 0 || recovery.StoppedCleanly(cp) {
 		return nil
 	}
 	return cmp.Or(awaitLateCopies(ctx, e, left), errclass.ErrRefillDue)

@@ -11,9 +11,9 @@ import (
 	"outbox-relay/checkpoint/tableset"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/relay/audit"
 	"outbox-relay/internal/relay/endpoints"
-	"outbox-relay/internal/transit"
 	"outbox-relay/sink"
 	"outbox-relay/sink/route"
 	"outbox-relay/sink/window"
@@ -59,7 +59,7 @@ func match(ctx context.Context, e *endpoints.Conns, p preparation, a acquisition
 	if !usesAnyStream(e) {
 		m.resending = describeResending(a, m, e.DB.Tables.Change().Events)
 	}
-	if transit.FollowsCleanStop(m.checkpoint, m.found) {
+	if recovery.FollowsCleanStop(m.checkpoint, m.found) {
 		e.Client.AllLanded()
 	}
 	m.takesOver = takesOverStream(m.checkpoint)

@@ -8,8 +8,8 @@ import (
 	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/relay/endpoints"
-	"outbox-relay/internal/transit"
 	"outbox-relay/sink/route"
 )
 
@@ -26,7 +26,7 @@ func checkMode(cp record.Checkpoint, usesAny, wasReady bool) error {
 		return &fault.Error{What: "the stream has lost events, and the last relay hasn't finished sending them again, which OUTBOX_STREAM_MODE=any can't do",
 			Remedy: "start the relay with OUTBOX_STREAM_MODE=own, run `outbox-relay wait`, and then change the mode"}
 	}
-	if cp.Stream != route.AnyStream || usesAny || transit.StoppedCleanly(cp) || wasReady {
+	if cp.Stream != route.AnyStream || usesAny || recovery.StoppedCleanly(cp) || wasReady {
 		return nil
 	}
 	return &fault.Error{What: "the last relay had OUTBOX_STREAM_MODE=any and didn't stop cleanly, so own would repeat events",
@@ -43,7 +43,7 @@ func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint, 
 	if err := checkMode(*cp, usesAnyStream(e), past.isCleared(e)); err != nil {
 		return err
 	}
-	if !usesAnyStream(e) && !transit.StoppedCleanly(*cp) {
+	if !usesAnyStream(e) && !recovery.StoppedCleanly(*cp) {
 		e.Report.Log.Warn("taking over from a relay with OUTBOX_STREAM_MODE=any that didn't stop cleanly: its last events may repeat",
 			"after_position", cp.Position.String(), "remedy", "none needed: consumers of that mode drop repeats")
 	}
@@ -83,7 +83,7 @@ func beginAnyStream(e *endpoints.Conns, a acquisition, cp record.Checkpoint) rec
 	if cp.Phase == record.Backfilling && a.slot.latest.claimed.Phase != record.Backfilling {
 		e.Stream.Created = time.Now().UTC().Truncate(time.Microsecond)
 	}
-	if !transit.StoppedCleanly(cp) || a.plan.Left != 0 {
+	if !recovery.StoppedCleanly(cp) || a.plan.Left != 0 {
 		e.Report.Log.Info("the last session didn't stop cleanly: events in this range may repeat", "after_position", cp.Position.String(),
 			"before_lsn", a.earlier.End.String(), "from_table", cp.Phase == record.Backfilling || len(a.batch.Left()) > 0)
 	}

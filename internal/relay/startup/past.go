@@ -7,8 +7,8 @@ import (
 
 	"outbox-relay/checkpoint/tableset"
 	"outbox-relay/internal/event"
+	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/relay/endpoints"
-	"outbox-relay/internal/transit"
 	"outbox-relay/sink/window"
 )
 
@@ -33,7 +33,7 @@ type Past struct {
 	Trial window.Trial
 	// Transit remembers this process's last claim of the checkpoint. The next session uses it to tell whether another relay may
 	// have run in between. That relay's messages could still be on their way to the stream.
-	Transit transit.History
+	Claims recovery.Claims
 	// Replicated is true if synchronized_standby_slots was in effect during the last session. The standbys then had all WAL
 	// before the relay received it.
 	Replicated bool

@@ -15,7 +15,6 @@ import (
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/relay/endpoints"
-	"outbox-relay/internal/transit"
 	"outbox-relay/sink/window"
 )
 
@@ -126,7 +125,7 @@ func withoutVersions(messages map[string]window.Message) map[string]window.Messa
 // mayHaveOtherEvents reports whether the messages after the checkpoint may be those of inserts that are no events today, or the
 // other way round. A gone message then can't be counted as the next event. The rows of a batch are listed, so they can.
 func mayHaveOtherEvents(change tableset.Change, cp record.Checkpoint, batch record.TableBatch) bool {
-	return change.Events && !transit.StoppedCleanly(cp) && len(batch.Left()) == 0
+	return change.Events && !recovery.StoppedCleanly(cp) && len(batch.Left()) == 0
 }
 
 // checkMatchAfterChange refuses the result of matching if it rests on settings that have changed. matchErr is the error of matching.
@@ -137,7 +136,7 @@ func checkMatchAfterChange(change tableset.Change, cp record.Checkpoint, batch r
 	switch {
 	case isAmbiguous && mayHaveOtherEvents(change, cp, batch):
 		return tableset.RefuseOtherEvents(hasFailedOver)
-	case change.IDs && !transit.StoppedCleanly(cp) && (isAmbiguous || slices.ContainsFunc(found.Unmatched, isOurs)):
+	case change.IDs && !recovery.StoppedCleanly(cp) && (isAmbiguous || slices.ContainsFunc(found.Unmatched, isOurs)):
 		return tableset.ErrOtherIDs
 	}
 	return nil

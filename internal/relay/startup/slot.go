@@ -16,7 +16,6 @@ import (
 	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/relay/endpoints"
 	"outbox-relay/internal/relay/errclass"
-	"outbox-relay/internal/transit"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
 )
@@ -61,7 +60,7 @@ func takeSlot(ctx context.Context, e *endpoints.Conns, past *Past, skipTo pglogr
 	}
 	wal.Confirm(plan.Confirmed)
 	reportPlan(e, plan, stream)
-	h := hold{wal: wal, claimed: claimed, epoch: past.Transit.Epoch(), plan: plan, stream: stream, checkpoint: plan.Checkpoint,
+	h := hold{wal: wal, claimed: claimed, epoch: past.Claims.Epoch(), plan: plan, stream: stream, checkpoint: plan.Checkpoint,
 		recordedBefore: slices.MaxFunc([]event.Position{recordedBefore, claimed.Position, {Commit: claimed.Confirmed}}, event.Position.Compare)}
 	if plan.GoBack != nil {
 		h.checkpoint, err = goBack(ctx, e.DB, plan, h.recordedBefore)
@@ -113,7 +112,7 @@ func awaitLateCopies(ctx context.Context, e *endpoints.Conns, left time.Duration
 // since it will record a clean stop. A session can be an interim one needlessly, if it has loaded its tables just before its
 // predecessor stopped.
 func mustAwaitCopies(plan recovery.Plan, isInterim bool) bool {
-	return plan.AwaitCopies || isInterim && !transit.StoppedCleanly(plan.Checkpoint)
+	return plan.AwaitCopies || isInterim && !recovery.StoppedCleanly(plan.Checkpoint)
 }
 
 // goBack restores the plan's older checkpoint and returns it, so that the events whose messages the stream has lost are sent again.
@@ -145,7 +144,7 @@ func claimCheckpoint(ctx context.Context, e *endpoints.Conns, past *Past) (recor
 	if err != nil {
 		return cp, err
 	}
-	if past.Transit.Claim(store.Epoch(), e.System.Timeline) {
+	if past.Claims.Claim(store.Epoch(), e.System.Timeline) {
 		e.Client.MayLand(time.Now())
 	}
 	return cp, nil

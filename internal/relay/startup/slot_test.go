@@ -10,14 +10,13 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/relay/errclass"
-	"outbox-relay/internal/transit"
 	"outbox-relay/sink/route"
 	"outbox-relay/sink/window"
 )
 
 var (
 	stopped = record.Checkpoint{}
-	crashed = transit.WithoutCleanStop(stopped)
+	crashed = recovery.WithoutCleanStop(stopped)
 )
 
 func TestMustAwaitCopies(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/relay/endpoints"
-	"outbox-relay/internal/transit"
 	"outbox-relay/sink/window"
 )
 
@@ -45,7 +45,7 @@ func (r rowRecorder) recordTail(ctx context.Context, cp record.Checkpoint, l lin
 		e.Report.Log.Info("checked which pending rows are already in the stream", "sequence", cp.Sequence, "last_sequence", e.Stream.Last)
 	}
 	if mayHaveRunSince {
-		cp = transit.WithoutCleanStop(cp)
+		cp = recovery.WithoutCleanStop(cp)
 	}
 	return cp, nil
 }
@@ -89,7 +89,7 @@ type tailVerdict struct {
 func splitTail(cp record.Checkpoint, tail []window.Message, end uint64) (verdict tailVerdict) {
 	for _, m := range tail {
 		switch {
-		case m.Gone && !transit.StoppedCleanly(cp):
+		case m.Gone && !recovery.StoppedCleanly(cp):
 			return tailVerdict{doubtful: m.Sequence}
 		case m.Gone:
 			continue

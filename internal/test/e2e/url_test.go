@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats-server/v2/server"
 
-	"outbox-relay/internal/dial"
+	"outbox-relay/internal/relay/endpoints"
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -151,7 +151,7 @@ func TestReadOnlyCommandsAcceptAWritableServer(t *testing.T) {
 	b.runToEnd(0, "doctor")
 	b.runToEnd(0, "init")
 
-	conn, err := dial.Postgres(t.Context(), b.env["OUTBOX_POSTGRES_URL"], map[string]string{"default_transaction_read_only": "on"})
+	conn, err := endpoints.ConnectCommand(t.Context(), b.env["OUTBOX_POSTGRES_URL"], map[string]string{"default_transaction_read_only": "on"})
 	b.must(err)
 	defer func() { b.must(conn.Close(t.Context())) }()
 	if conn.PgConn().ParameterStatus("default_transaction_read_only") != "on" {

@@ -15,7 +15,7 @@ import (
 )
 
 // pure packages decide, and do nothing else: no I/O, no lock, no goroutine, no clock.
-var pure = []string{"internal/event", "decoder", "sink/window", "checkpoint/record", "checkpoint/tracker", "internal/recovery", "internal/event/binding", "internal/event/header", "internal/transit", "internal/event/rowversion",
+var pure = []string{"internal/event", "decoder", "sink/window", "checkpoint/record", "checkpoint/tracker", "internal/recovery", "internal/event/binding", "internal/event/header", "internal/event/rowversion",
 	"sink/route", "internal/base/seqset", "sink/keyed", "internal/recovery/adoption", "internal/recovery/restore"}
 
 // mayImport says which exported packages each package of the core may import; see docs/internals.md.
@@ -28,8 +28,8 @@ var mayImport = map[string][]string{
 	"sink/window":        {"internal/event"},
 	"checkpoint/record":  {"internal/event"},
 	"checkpoint/tracker": {"internal/event", "checkpoint/record"},
-	"internal/recovery":           {"checkpoint/record"},
-	"internal/outbox":             {"internal/event"},
+	"internal/recovery":  {"checkpoint/record"},
+	"internal/outbox":    {"internal/event"},
 	"checkpoint":         {"internal/event", "checkpoint/record", "checkpoint/tracker", "internal/outbox"},
 	"sink":               {"internal/event", "sink/window", "sink/keyed"},
 	"migrations":         {},

@@ -11,7 +11,6 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/recovery"
-	"outbox-relay/internal/transit"
 	"outbox-relay/sink/window"
 )
 
@@ -27,7 +26,7 @@ type relay struct {
 	db      *postgres // the server that it connects to
 	link    *link     // to the stream's server
 	landing time.Time // nothing that earlier sessions have sent lands later, as far as it knows; zero: it has not connected yet
-	transit transit.History
+	claims  recovery.Claims
 	trial   window.Trial     // of the last session's first event
 	seen    []window.Message // the tail of the stream as it was last read
 	limit   int              // the largest size of a message, when it was last asked for

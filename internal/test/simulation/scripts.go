@@ -115,7 +115,7 @@ func (s script) restoreCleanStop() {
 	}
 	w.commit(5)
 
-	// The first session trusts the checkpoint, so the script ends it before it sends. transit decides for the later ones.
+	// The first session trusts the checkpoint, so the script ends it before it sends. recovery.Claims decides for the later ones.
 	if s.await(time.Minute, func() bool { return r.session != nil && r.session.chain != nil }) {
 		r.stop()
 	}

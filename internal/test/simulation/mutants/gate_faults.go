@@ -94,7 +94,7 @@ var brokenSafeguards = []guardedFault{
 	},
 	{
 		fault{"startup: after a lost slot, consumed messages count as foreign", startup + "tail.go",
-			"case m.Gone && !transit.StoppedCleanly(cp):", "case false && !transit.StoppedCleanly(cp):"},
+			"case m.Gone && !recovery.StoppedCleanly(cp):", "case false && !recovery.StoppedCleanly(cp):"},
 		endToEnd("TestSlotLostAndMessagesConsumed"),
 	},
 	{

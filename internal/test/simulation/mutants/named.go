@@ -19,7 +19,7 @@ const (
 	trial   = "sink/window/trial.go"
 	tracker = "checkpoint/tracker/tracker.go"
 	decides = "internal/recovery/recovery.go"
-	transit = "internal/transit/transit.go"
+	transit = "internal/recovery/transit.go"
 	model   = "internal/test/simulation/"
 )
 
@@ -54,7 +54,7 @@ var faults = []fault{
 	{"WAL is confirmed before its events are recorded", tracker, "if t.Len() > 0 {", "if false {"},
 	{"a slot that is ahead goes unnoticed", decides, "f.Slot.Confirmed > cp.Confirmed {", "false {"},
 	{"a changed publication goes unnoticed", decides, "f.Publication != cp.Publication {", "false {"},
-	{"rows of the table don't wait for copies", decides, `(cp.Phase == record.Creating || plan.Missed != "") && !transit.StoppedCleanly(*cp)`, "false"},
+	{"rows of the table don't wait for copies", decides, `(cp.Phase == record.Creating || plan.Missed != "") && !StoppedCleanly(*cp)`, "false"},
 	{"rows of a lost slot don't wait for copies", decides, `(cp.Phase == record.Creating || plan`, "(plan"},
 	{"a stream that forgets goes unnoticed at a start", decides, "case s.Last < cp.Sequence:", "case false:"},
 	// Missed: no history forgets more than the delay covers; recovery.TestDecide has the case.
@@ -65,8 +65,8 @@ var faults = []fault{
 	{"a relay that was superseded still records", model + "relay.go", "if p.own.epoch != s.epoch {", "if false {"},
 	{"rows of the table are not announced", model + "rows.go", "p.own.batch, p.own.older, s.recorder.batch = b, nil, b", "p.own.older, s.recorder.batch = nil, b"},
 	{"nobody knows how many events may be unrecorded", model + "start.go", "max(cp.Bound, bound)", "0"},
-	{"transit: copies of a relay that had the slot in between are forgotten", transit, "epoch != h.epoch+1", "false"},
-	{"transit: a failover loses no claim", transit, " || timeline != h.timeline", ""},
+	{"transit: copies of a relay that had the slot in between are forgotten", transit, "epoch != c.epoch+1", "false"},
+	{"transit: a failover loses no claim", transit, " || timeline != c.timeline", ""},
 	{"transit: a crash counts as a clean stop", transit, "StoppedCleanly(cp) && ", ""},
 	{"transit: a clean stop counts although later events are stored", transit, " && found.Proved == 0", ""},
 	{"transit: a clean stop counts although lost events are stored", transit, "found.Proved == 0 && !hasUnmatchedEvents(found)", "found.Proved == 0"},

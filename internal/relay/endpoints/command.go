@@ -1,5 +1,6 @@
-// Package dial connects the commands to Postgres. Only doctor and adopt connect differently: as a relay does.
-package dial
+package endpoints
+
+// This file connects the commands to Postgres. Only doctor and adopt connect differently: as a relay does.
 
 import (
 	"context"
@@ -9,13 +10,12 @@ import (
 
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/dsn"
-	"outbox-relay/internal/relay"
 	"outbox-relay/replication"
 )
 
-// Postgres opens a session with these settings. A server that doesn't answer the login, or a host that is lost later,
+// ConnectCommand opens a session with these settings. A server that doesn't answer the login, or a host that is lost later,
 // causes an error after about ten seconds. A statement has no time limit, so a long migration finishes.
-func Postgres(ctx context.Context, url string, settings map[string]string) (*pgx.Conn, error) {
+func ConnectCommand(ctx context.Context, url string, settings map[string]string) (*pgx.Conn, error) {
 	config, err := dsn.Parse(url)
 	if err != nil {
 		return nil, fmt.Errorf("OUTBOX_POSTGRES_URL %w", err)
@@ -26,20 +26,20 @@ func Postgres(ctx context.Context, url string, settings map[string]string) (*pgx
 	config.DialFunc = replication.Dial
 	conn, err := pgx.ConnectConfig(ctx, config)
 	if err != nil {
-		return nil, relay.ExplainConnect(err)
+		return nil, ExplainConnect(err)
 	}
 	return conn, nil
 }
 
-// PostgresForRows is Postgres for a command that reads events. Their values have the same text as in a relay.
-func PostgresForRows(ctx context.Context, url string, settings map[string]string) (*pgx.Conn, error) {
-	conn, err := Postgres(ctx, url, settings)
+// ConnectCommandForRows is ConnectCommand for a command that reads events. Their values have the same text as in a relay.
+func ConnectCommandForRows(ctx context.Context, url string, settings map[string]string) (*pgx.Conn, error) {
+	conn, err := ConnectCommand(ctx, url, settings)
 	if err != nil {
 		return nil, err
 	}
 	if err := postgres.ApplyOutputSettings(ctx, conn); err != nil {
 		_ = conn.Close(ctx)
-		return nil, relay.ExplainConnect(err)
+		return nil, ExplainConnect(err)
 	}
 	return conn, nil
 }

@@ -1,7 +1,7 @@
-// Package transit decides at a start whether copies of earlier sessions can still be on their way to the stream.
-// A start that gives events other sequences than those sessions did must wait for such copies, which takes half a
-// minute. The package is pure, so the simulation follows the same rules as the relay.
-package transit
+package recovery
+
+// This file decides whether copies of earlier sessions can still be in transit to the stream. A start that gives events
+// other sequences than those sessions did must wait for such copies, which takes half a minute.
 
 import (
 	"slices"
@@ -10,24 +10,24 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// History is one process's knowledge of the sessions before the present one. The zero value is that of a new process.
-type History struct {
+// Claims remembers this process's last claim of the checkpoint. The zero value is that of a new process.
+type Claims struct {
 	epoch    int64 // of its last claim; 0: it has made none
 	timeline int32 // of the server at that claim; 0: it has made none
 }
 
 // Epoch returns the epoch of the last claim.
-func (h *History) Epoch() int64 { return h.epoch }
+func (c *Claims) Epoch() int64 { return c.epoch }
 
 // Claim notes a claim of the checkpoint. It reports whether another process may have made the claim before, and
 // so may have sent copies until now.
 //
 // Consecutive epochs rule that out only on one timeline, since a failover can lose a claim. The stream doesn't reveal
 // such a relay either: its first copy can land after the stream was read, and it then sends many more.
-func (h *History) Claim(epoch int64, timeline int32) (followsOther bool) {
-	followsOther = epoch != h.epoch+1 || timeline != h.timeline
-	h.epoch = epoch
-	h.timeline = timeline
+func (c *Claims) Claim(epoch int64, timeline int32) (followsOther bool) {
+	followsOther = epoch != c.epoch+1 || timeline != c.timeline
+	c.epoch = epoch
+	c.timeline = timeline
 	return followsOther
 }
 

@@ -1,4 +1,4 @@
-package transit
+package recovery
 
 import (
 	"testing"
@@ -8,7 +8,7 @@ import (
 )
 
 func TestClaims(t *testing.T) {
-	var h History
+	var h Claims
 	for _, c := range []struct {
 		name         string
 		epoch        int64
