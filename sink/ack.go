@@ -12,10 +12,6 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// replyRoom is how many bytes of the control line are reserved for the reply subject; the message's subject
-// gets the rest.
-const replyRoom = 160
-
 // readAnswer returns a stream's answer to a publish. It logs a reply that proves nothing, and returns false: a core subscriber's
 // reply, or a stream's answer with neither a sequence nor an error code. The caller then keeps waiting for an answer.
 func (c *Client) readAnswer(reply []byte) (window.Ack, bool) {

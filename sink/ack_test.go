@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/event/header"
+	"outbox-relay/sink/message"
 	"outbox-relay/sink/window"
 )
 
@@ -180,7 +181,7 @@ func TestReplies(t *testing.T) {
 		if got, ok := parseReply(inbox, subject); !ok || got != want {
 			t.Errorf("%+v came back from %s as %+v", want, subject, got)
 		}
-		if len(subject) > replyRoom || strings.ContainsAny(strings.TrimPrefix(subject, inbox), "*> ") {
+		if len(subject) > message.ReplyRoom || strings.ContainsAny(strings.TrimPrefix(subject, inbox), "*> ") {
 			t.Errorf("the reply subject %q has %d bytes", subject, len(subject))
 		}
 	}

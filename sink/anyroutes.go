@@ -7,6 +7,7 @@ import (
 
 	"outbox-relay/internal/event"
 	"outbox-relay/sink/keyed"
+	"outbox-relay/sink/message"
 	"outbox-relay/sink/route"
 	"outbox-relay/sink/streamview"
 )
@@ -121,27 +122,27 @@ func (s *anySender) othersHaveStream(ctx context.Context) bool {
 func (s *anySender) Fits(e *event.Event) error {
 	b := s.newBuilder()
 	limit := int(s.maxPayload.Load())
-	if err := b.build(e, limit); err != nil || string(e.Status) != "failed" || e.Run != "" {
+	if err := b.Build(e, limit); err != nil || string(e.Status) != "failed" || e.Run != "" {
 		return err
 	}
-	subject := string(b.subject)
+	subject := string(b.Subject())
 	var mappings []route.Mapping
-	s.do(func(w *keyed.Window) { mappings = w.ListMappings(b.makePattern(subject)) })
+	s.do(func(w *keyed.Window) { mappings = w.ListMappings(b.MakePattern(subject)) })
 	streams, err := s.client.View().NewLookup().FindStreams(context.Background(), subject, mappings)
 	// Don't reject the event just because the relay can't read the stream's settings. Publishing may still work.
 	if err != nil && !route.IsUnreadable(err) {
-		return rejected("%s", err)
+		return message.Rejectf("%s", err)
 	}
 	for _, stream := range streams {
 		if err := stream.Check(subject); err != nil {
-			return rejected("%s", err)
+			return message.Rejectf("%s", err)
 		}
 		if stream.Unreadable == nil && !stream.AllowsTTL {
-			b.expires = false
+			b.AllowsTTL = false
 		}
 		if stream.MaxMsgSize > 0 {
 			limit = min(limit, stream.MaxMsgSize)
 		}
 	}
-	return b.build(e, limit)
+	return b.Build(e, limit)
 }

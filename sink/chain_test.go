@@ -20,6 +20,7 @@ import (
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/sink/message"
 	"outbox-relay/sink/route"
 	"outbox-relay/sink/window"
 )
@@ -56,7 +57,7 @@ func (blindInspector) ListStreams() []string                                   {
 // chainConfig is that of a chain whose stream the relay makes.
 func chainConfig(server string, replicas int) Config {
 	config := Config{Servers: []string{server}, Stream: owner, MaxInflight: 100, MaxBytes: 1 << 20,
-		Message: MessageConfig{Subject: []Token{{Literal: "events"}, {Column: "aggregate_type"}, {Column: "event_type"}}}}
+		Message: message.Config{Subject: []message.Token{{Literal: "events"}, {Column: "aggregate_type"}, {Column: "event_type"}}}}
 	config.Stream.Create, config.Stream.Replicas = true, replicas
 	return config
 }
@@ -291,7 +292,7 @@ func TestTheRefusedEventIsFound(t *testing.T) {
 		} else {
 			want = append(want, i)
 		}
-		var rejection *RejectedError
+		var rejection *message.RejectedError
 		err := chain.Publish(t.Context(), i, e)
 		if errors.As(err, &rejection) { // the chain knows the limit by now
 			if err := outcomes.Rejected(t.Context(), i, e, ""); err != nil {

@@ -1,5 +1,5 @@
 // Package sink publishes events to a JetStream stream, each exactly once and in order. It owns the
-// connection to NATS, the stream's configuration, the form of the messages, and the chain of publishes, in
+// connection to NATS, the stream's configuration, and the chain of publishes, in
 // which the server refuses every message that isn't the next one.
 //
 // A Client is one connection, which outlives sessions. Each session gets a Chain from it. What a chain
@@ -9,7 +9,7 @@
 //     library have to say, socket.go knows what arrives, and patience.go gives requests their time. leave.go gives up a
 //     server that reaches no leader.
 //   - Publishing: chain.go sends and takes answers, resync.go repairs interruptions, parked.go passes an event that an
-//     operator has parked, ack.go reads answers, and message.go writes messages.
+//     operator has parked, and ack.go reads answers. Package message writes the messages.
 //   - Streams of others: anysender.go takes the place of the chain, with anyroutes.go and anyfinder.go for lookups, and
 //     anywaits.go for events that fail. Package keyed decides for them.
 //   - inspect.go and anyinspect.go say when a stream is inspected for damage.
@@ -39,6 +39,7 @@ import (
 	"outbox-relay/internal/base/repeat"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
+	"outbox-relay/sink/message"
 	"outbox-relay/sink/route"
 	"outbox-relay/sink/streamview"
 	"outbox-relay/sink/window"
@@ -58,7 +59,7 @@ type Config struct {
 	Domain      string // of JetStream; empty: the server's own
 	InboxPrefix string // of all subjects on which the relay gets answers, for permissions
 	Stream      StreamConfig
-	Message     MessageConfig
+	Message     message.Config
 	MaxInflight int // messages that may be sent and not answered
 	MaxBytes    int // the bytes of their events
 	// Development trades exactness for speed on a laptop: nothing waits for late copies of earlier sessions, and an event whose

@@ -9,10 +9,6 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// originHeader identifies the outbox that a message comes from. The relay also sends headers named Outbox-<column>, so the
-// shorter name Outbox-Origin could collide with a column "origin".
-const originHeader = "Outbox-Origin-Id"
-
 // Origin returns this outbox's value for the header Outbox-Origin-Id. It is short, since every message has it, and stays the
 // same after a failover.
 func (c StreamConfig) Origin() string {

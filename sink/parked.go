@@ -8,6 +8,7 @@ import (
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/fault"
+	"outbox-relay/sink/message"
 	"outbox-relay/sink/window"
 )
 
@@ -36,7 +37,7 @@ func (ch *Chain) refuseIfParked(ctx context.Context) {
 	}
 	ch.do(func(w *window.Window) {
 		if next, e, _ := w.Next(0); e != nil && next == number { // a late answer may have stored it meanwhile
-			w.Unfit(number, rejected("%s", fault.ParkedByHand.Reason("")))
+			w.Unfit(number, message.Rejectf("%s", fault.ParkedByHand.Reason("")))
 		}
 	})
 }
@@ -57,7 +58,7 @@ func (ch *Chain) copyNextEvent() (number uint64, copied *event.Event) {
 func (ch *Chain) offerParking(why error) error {
 	first := ch.window.Suspect()
 	denied := ch.client.denied.Load()
-	if first == nil || denied == nil || !strings.Contains(*denied, `"`+Subject(ch.builder.config, first)+`"`) {
+	if first == nil || denied == nil || !strings.Contains(*denied, `"`+message.Subject(ch.message, first)+`"`) {
 		return why
 	}
 	f := *fault.Of(why)

@@ -11,6 +11,7 @@ import (
 
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
+	"outbox-relay/sink/message"
 	"outbox-relay/sink/window"
 )
 
@@ -46,7 +47,7 @@ func (ch *Chain) resync(ctx context.Context, why *window.Breakage) error {
 			clear = true
 		}
 		var again *window.Breakage
-		var unfit *RejectedError
+		var unfit *message.RejectedError
 		switch {
 		case done:
 			ch.sentAgain(attempt + 1)
@@ -206,7 +207,7 @@ func (ch *Chain) buildAhead(stream Stream, acknowledged uint64) (c window.Copy, 
 		return c, err
 	}
 	number, e := ch.window.Ahead(time.Now())
-	if e == nil || ch.builder.build(e, ch.limit.bytes) != nil {
+	if e == nil || ch.builder.Build(e, ch.limit.bytes) != nil {
 		return c, nil
 	}
 	return ch.window.PlaceAhead(number, stream.Last, time.Now()), nil
@@ -404,7 +405,7 @@ func (ch *Chain) placeNext(from uint64, certain bool) (number uint64, c window.C
 	if e == nil {
 		return 0, c, true
 	}
-	if err := ch.builder.build(e, ch.limit.bytes); err != nil {
+	if err := ch.builder.Build(e, ch.limit.bytes); err != nil {
 		if certain {
 			ch.window.Unfit(number, err)
 		}

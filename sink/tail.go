@@ -24,6 +24,7 @@ import (
 
 	"outbox-relay/internal/event/rowversion"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/sink/message"
 	"outbox-relay/sink/route"
 	"outbox-relay/sink/streamview"
 	"outbox-relay/sink/window"
@@ -211,15 +212,15 @@ func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m
 // If the message has neither the header Outbox-Position nor one of the relay's subjects, it is attributed to another publisher.
 // The subject alone would prove nothing, since OUTBOX_SUBJECT may have changed.
 func (c *Client) describeMessage(sequence uint64, subject string, storedAt time.Time, header func(name string) string, payload []byte) window.Message {
-	m := window.Message{Sequence: sequence, ID: cmp.Or(header(outboxID), header(natsID)), Payload: window.DigestOf(payload)}
+	m := window.Message{Sequence: sequence, ID: cmp.Or(header(message.OutboxIDHeader), header(message.NATSIDHeader)), Payload: window.DigestOf(payload)}
 	position := header("Outbox-Position")
 	if ours := c.config.Stream; position == "" && ours.Subjects != "" && !route.MatchesAny(ours.patterns(), subject) {
 		m.Other = subject
 	}
 	m.Timeline, m.Commit = parsePosition(position)
 	m.StoredAt = storedAt
-	m.Version = rowversion.ParseDigest(header(versionHeader))
-	m.Origin = header(originHeader)
+	m.Version = rowversion.ParseDigest(header(message.VersionHeader))
+	m.Origin = header(message.OriginHeader)
 	// A message without Outbox-Origin-Id can be from an older release of the relay. Such messages are matched with events
 	// without comparing the creation time.
 	if m.Origin != "" {

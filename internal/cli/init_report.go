@@ -22,7 +22,7 @@ import (
 	"outbox-relay/internal/outbox/sweep"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/replication"
-	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 )
 
 func writeWarnings(report *strings.Builder, warnings []string) {
@@ -111,7 +111,7 @@ func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, pr
 }
 
 // previewRows returns the messages of the rows by their ids.
-func previewRows(ctx context.Context, conn *pgx.Conn, table outbox.Table, message sink.MessageConfig, ids []string) (map[string]string, error) {
+func previewRows(ctx context.Context, conn *pgx.Conn, table outbox.Table, message message.Config, ids []string) (map[string]string, error) {
 	table.OwnSchema = "" // it may not exist yet
 	layout, err := table.ReadLayout(ctx, conn)
 	if err != nil {
@@ -125,8 +125,8 @@ func previewRows(ctx context.Context, conn *pgx.Conn, table outbox.Table, messag
 	return previews, err
 }
 
-func previewEvent(message sink.MessageConfig, e *event.Event) string {
-	text, rejection := sink.Preview(message, e)
+func previewEvent(message message.Config, e *event.Event) string {
+	text, rejection := message.Preview(message, e)
 	if rejection != nil {
 		return "It would be parked: " + rejection.Error()
 	}

@@ -13,7 +13,7 @@ import (
 
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/event/header"
-	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 )
 
 // sqlString matches a string, also one whose closing quote is missing.
@@ -58,8 +58,8 @@ func hideStrings(list string) string {
 }
 
 // checkHeaderConstants refuses values for which every event would be parked.
-func (e *environment) checkHeaderConstants(f *faults, message sink.MessageConfig) {
-	constants := message.Columns.HeaderConstants
+func (e *environment) checkHeaderConstants(f *faults, config message.Config) {
+	constants := config.Columns.HeaderConstants
 	for _, constant := range constants {
 		if constant.Name == header.Members {
 			f.add(e.HeaderColumns.name, "has a constant named *, which is for a column's members: list each header as 'text':name")
@@ -68,9 +68,9 @@ func (e *environment) checkHeaderConstants(f *faults, message sink.MessageConfig
 			return // checkHeaderNames reports it
 		}
 	}
-	message.Subject = nil
-	message.Columns = event.Columns{HeaderConstants: constants}
-	if _, err := sink.Preview(message, &event.Event{ID: []byte("1"), Payload: []byte("{}")}); err != nil {
+	config.Subject = nil
+	config.Columns = event.Columns{HeaderConstants: constants}
+	if _, err := message.Preview(config, &event.Event{ID: []byte("1"), Payload: []byte("{}")}); err != nil {
 		f.add(e.HeaderColumns.name, "has a constant for which every event would be parked, so correct it: %s", err)
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"outbox-relay/internal/base/devname"
 	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 )
 
 // WithDevStream returns the configuration with the database's name as the stream, and as the first token of the subjects.
@@ -17,7 +18,7 @@ func WithDevStream(c sink.Config, database string) sink.Config {
 		_, rest, _ = strings.Cut(c.Stream.Subjects, ".")
 		template = template[1:]
 	}
-	c.Message.Subject = slices.Concat([]sink.Token{{Literal: token}}, template)
+	c.Message.Subject = slices.Concat([]message.Token{{Literal: token}}, template)
 	c.Stream.Name = strings.ToUpper(token)
 	c.Stream.Subjects = strings.TrimSuffix(token+"."+rest, ".")
 	return c

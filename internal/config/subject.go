@@ -9,11 +9,12 @@ import (
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/event"
 	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 )
 
 // subject is the template of a message's subject. Its first token is literal, so that the stream's wildcard
 // does not claim the subjects of everybody. The exception is {column>} alone, whose stream has given subjects.
-type subject []sink.Token
+type subject []message.Token
 
 // parseSubject reads a template such as events.{aggregate_type}.{event_type}. A column may be in it once:
 // its value is also a header of that column's name.
@@ -24,7 +25,7 @@ func parseSubject(s string) (subject, error) {
 		if err != nil {
 			return nil, fmt.Errorf("is %q, whose token %d %w", s, i+1, err)
 		}
-		if token.Column != "" && slices.ContainsFunc(tokens, func(t sink.Token) bool { return t.Column == token.Column }) {
+		if token.Column != "" && slices.ContainsFunc(tokens, func(t message.Token) bool { return t.Column == token.Column }) {
 			return nil, fmt.Errorf("is %q, whose token %d repeats a column", s, i+1)
 		}
 		if i > 0 && tokens[i-1].Rest {
@@ -39,34 +40,34 @@ func parseSubject(s string) (subject, error) {
 }
 
 // ParseSubject returns the tokens of a template, and the pattern that matches all its subjects.
-func ParseSubject(template string) (tokens []sink.Token, pattern string, err error) {
+func ParseSubject(template string) (tokens []message.Token, pattern string, err error) {
 	parsed, err := parseSubject(template)
 	return parsed, parsed.wildcard(), err
 }
 
 // parseToken reads one token: a literal, {column} or {column>}. Errors are to be read after the token's number.
-func parseToken(s string) (sink.Token, error) {
+func parseToken(s string) (message.Token, error) {
 	if s == "" {
-		return sink.Token{}, errors.New("is empty: remove the extra dot")
+		return message.Token{}, errors.New("is empty: remove the extra dot")
 	}
 	if inner, ok := strings.CutPrefix(s, "{"); ok {
 		column, closed := strings.CutSuffix(inner, "}")
 		column, rest := strings.CutSuffix(column, ">")
 		if !closed || !isColumn(column) {
-			return sink.Token{}, errors.New("is not {column} with an ASCII name: give each column a token of its own")
+			return message.Token{}, errors.New("is not {column} with an ASCII name: give each column a token of its own")
 		}
 		if strings.EqualFold(column, "position") {
-			return sink.Token{}, errors.New("is {position}, whose header Outbox-Position is reserved: use another column")
+			return message.Token{}, errors.New("is {position}, whose header Outbox-Position is reserved: use another column")
 		}
-		return sink.Token{Column: column, Rest: rest}, nil
+		return message.Token{Column: column, Rest: rest}, nil
 	}
 	if strings.ContainsAny(s, "*>") {
-		return sink.Token{}, errors.New("is a wildcard: events are published on plain subjects")
+		return message.Token{}, errors.New("is a wildcard: events are published on plain subjects")
 	}
 	if strings.ContainsFunc(s, func(r rune) bool { return !isTokenRune(r) }) {
-		return sink.Token{}, errors.New("is neither {column} nor made only of A-Z a-z 0-9 _ -")
+		return message.Token{}, errors.New("is neither {column} nor made only of A-Z a-z 0-9 _ -")
 	}
-	return sink.Token{Literal: s}, nil
+	return message.Token{Literal: s}, nil
 }
 
 func isTokenRune(r rune) bool {
@@ -83,7 +84,7 @@ func isColumn(s string) bool {
 
 // String returns the template as it was given.
 func (s subject) String() string {
-	return s.join(func(t sink.Token) string {
+	return s.join(func(t message.Token) string {
 		if t.Rest {
 			return "{" + t.Column + ">}"
 		}
@@ -124,7 +125,7 @@ func parseStreamSubjects(s string) (string, error) {
 
 // wildcard returns the subject that a stream needs to take all messages: each column is a *, or > if it is the rest.
 func (s subject) wildcard() string {
-	return s.join(func(t sink.Token) string {
+	return s.join(func(t message.Token) string {
 		if t.Rest {
 			return ">"
 		}
@@ -133,7 +134,7 @@ func (s subject) wildcard() string {
 }
 
 // join writes the tokens with dots between them, and each column as the function has it.
-func (s subject) join(column func(sink.Token) string) string {
+func (s subject) join(column func(message.Token) string) string {
 	parts := make([]string, len(s))
 	for i, t := range s {
 		parts[i] = t.Literal

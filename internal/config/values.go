@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/event"
-	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 )
 
 // oneOf returns a parser that takes one of these values, in any case, and returns it as it is written here.
@@ -217,7 +217,7 @@ type Source string
 // parseSource checks the template with its placeholders filled in. A brace that is left then belongs to an
 // unknown placeholder.
 func parseSource(s string) (Source, error) {
-	expanded := sink.SourceOf(event.TableName{Schema: "schema", Table: "table"}, Source(s).Expand("database", "slot"))
+	expanded := message.SourceOf(event.TableName{Schema: "schema", Table: "table"}, Source(s).Expand("database", "slot"))
 	if strings.ContainsAny(expanded, "{}") {
 		return "", fmt.Errorf("is %q: its placeholders are {database}, {slot}, {schema} and {table}", s)
 	}

@@ -12,6 +12,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 )
 
 func TestPageFindsEventsAndConsumers(t *testing.T) {
@@ -78,7 +79,7 @@ func TestPageOpensOnLatestEvents(t *testing.T) {
 	configure := config.Sink
 	config.Sink = func(system replication.System) sink.Config {
 		c := configure(system)
-		c.Message.Subject = []sink.Token{{Literal: "events"}, {Column: "aggregate_id"}, {Column: "event_type"}}
+		c.Message.Subject = []message.Token{{Literal: "events"}, {Column: "aggregate_id"}, {Column: "event_type"}}
 		c.Stream.Subjects = "events.*.*"
 		return c
 	}

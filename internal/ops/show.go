@@ -17,7 +17,7 @@ import (
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/ops/figure"
 	"outbox-relay/internal/ops/locate"
-	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 	"outbox-relay/sink/streamview"
 )
 
@@ -44,7 +44,7 @@ func (a Admin) locate(ctx context.Context, s Show, maxContent int) (result *loca
 	err = a.useAndRetry(ctx, locate.Settings(), func(conn *pgx.Conn) (err error) {
 		a.Sink.Message.Columns = a.Table.Columns
 		rows := locate.Rows{Conn: conn, Table: a.Table, MaxContent: maxContent,
-			Subject: func(e *event.Event) string { return sink.Subject(a.Sink.Message, e) }}
+			Subject: func(e *event.Event) string { return message.Subject(a.Sink.Message, e) }}
 		if s.ID != "" {
 			result, err = rows.FindByID(ctx, s.ID)
 		} else {

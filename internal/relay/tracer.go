@@ -6,7 +6,7 @@ import (
 
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/event/header"
-	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 )
 
 // Tracer gets each event that is done and whose row has a traceparent. Done must not block: for a stored
@@ -44,13 +44,13 @@ func mentionsTraceparent(headers []byte) bool {
 type tracing struct {
 	tracer  Tracer     // nil: none
 	onDone  func(Done) // nil: none
-	message sink.MessageConfig
+	message message.Config
 }
 
 // Done implements pipeline.Tracer. It passes every event to onDone, and one that is traced to the tracer.
 func (t *tracing) Done(e *event.Event, stream string, sequence uint64, sent, at time.Time, reason string) {
 	describe := func(e *event.Event) Done {
-		return Done{Event: e, Subject: sink.Subject(t.message, e), Stream: stream, Sequence: sequence, Reason: reason, Sent: sent, At: at}
+		return Done{Event: e, Subject: message.Subject(t.message, e), Stream: stream, Sequence: sequence, Reason: reason, Sent: sent, At: at}
 	}
 	if t.onDone != nil {
 		t.onDone(describe(e))

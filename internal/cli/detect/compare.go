@@ -39,7 +39,7 @@ func (p Proposal) ComparedIDs() []string {
 	return listValues(append(rowsOf(s.pairs), s.sampleUnpairedRows()...), s.columnOf(idVariable))
 }
 
-// Compare takes the relay's messages by their rows' ids, as sink.Preview prints them, or else why the row would be parked.
+// Compare takes the relay's messages by their rows' ids, as message.Preview prints them, or else why the row would be parked.
 func (p Proposal) Compare(previews map[string]string) Comparison {
 	s := p.evidence
 	result := Comparison{isReported: map[string]bool{}}
@@ -248,7 +248,7 @@ func (m *message) hidePrivateMembers(part []byte) []byte {
 	return part
 }
 
-// format prints the message like sink.Preview. A header that the row doesn't explain can be a secret, so only its name is printed.
+// format prints the message like message.Preview. A header that the row doesn't explain can be a secret, so only its name is printed.
 func (m *message) format(ours *nats.Msg) string {
 	text := "Subject: " + m.Subject + "\n"
 	for _, name := range slices.Sorted(maps.Keys(m.Header)) {

@@ -15,7 +15,7 @@ import (
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/event/header"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/sink"
+	sinkmessage "outbox-relay/sink/message"
 )
 
 const (
@@ -284,7 +284,7 @@ func (c *column) checkSamples(columns event.Columns) error {
 			e.Extra = [][]byte{e.Headers}
 			e.Headers = nil
 		}
-		if _, err := sink.Preview(sink.MessageConfig{Columns: columns, CloudEvents: true}, e); err != nil {
+		if _, err := sinkmessage.Preview(sinkmessage.Config{Columns: columns, CloudEvents: true}, e); err != nil {
 			return err
 		}
 	}

@@ -10,7 +10,7 @@ import (
 
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/event"
-	"outbox-relay/sink"
+	sinkmessage "outbox-relay/sink/message"
 	"outbox-relay/sink/route"
 )
 
@@ -40,11 +40,11 @@ func (s *survey) listTemplateColumns(template string) (columns []*column) {
 // renderSubjects returns the different subjects that the relay gives to the rows. An invalid template gives none.
 func (s *survey) renderSubjects(template string, rows ...row) (subjects []string) {
 	tokens, _, _ := config.ParseSubject(template)
-	message := sink.MessageConfig{Subject: slices.Clone(tokens)}
+	config := sinkmessage.Config{Subject: slices.Clone(tokens)}
 	for i, token := range tokens {
-		message.Columns.Extra = append(message.Columns.Extra, strconv.Itoa(i))
+		config.Columns.Extra = append(config.Columns.Extra, strconv.Itoa(i))
 		if token.Column != "" {
-			message.Subject[i].Column = strconv.Itoa(i)
+			config.Subject[i].Column = strconv.Itoa(i)
 		}
 	}
 	ofTable := map[string]string{"schema": s.table.Schema, "table": s.table.Name}
@@ -53,7 +53,7 @@ func (s *survey) renderSubjects(template string, rows ...row) (subjects []string
 		for _, token := range tokens {
 			e.Extra = append(e.Extra, []byte(cmp.Or(r[s.findTokenColumn(token.Column)], ofTable[token.Column])))
 		}
-		if subject := sink.Subject(message, &e); subject != "" {
+		if subject := sinkmessage.Subject(config, &e); subject != "" {
 			subjects = append(subjects, subject)
 		}
 	}

@@ -5,11 +5,11 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/event"
-	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 )
 
 // HideContent removes payloads, headers and aggregate ids, also from subjects and reasons.
-func (r *Result) HideContent(config sink.MessageConfig) {
+func (r *Result) HideContent(config message.Config) {
 	for _, e := range r.Events {
 		if m := e.Message; m != nil {
 			m.Subject = HideSubject(config, m.Subject, strings.Join(m.Headers["ce-subject"], ""))
@@ -27,7 +27,7 @@ func (r *Result) HideContent(config sink.MessageConfig) {
 
 // HideSubject puts a wildcard in place of each value in a subject, except the event's types and its table. Of a subject that is a
 // column, or that an earlier template has made, it keeps the first token, which the stream's subjects have, too. aggregateID may be empty.
-func HideSubject(config sink.MessageConfig, subject, aggregateID string) string {
+func HideSubject(config message.Config, subject, aggregateID string) string {
 	tokens := strings.Split(subject, ".")
 	template := config.Subject
 	unknown := tokens[0] + ".>"

@@ -22,7 +22,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 	"outbox-relay/internal/test/testenv/pgserver"
 	"outbox-relay/migrations"
-	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 )
 
 // house is a migrated database with a housekeeper whose relay streams.
@@ -55,7 +55,7 @@ func (l *fakeLimits) LargestEvent() int { return event.MaxKept }
 func (l *fakeLimits) Fits(e *event.Event) error {
 	l.looked = append(l.looked, string(e.ID))
 	if l.tooLarge[string(e.ID)] {
-		return &sink.RejectedError{Reason: "too large"}
+		return &message.RejectedError{Reason: "too large"}
 	}
 	return nil
 }

@@ -26,6 +26,7 @@ import (
 	"outbox-relay/internal/relay/telemetry"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 	"outbox-relay/sink/window"
 )
 
@@ -48,7 +49,7 @@ type Config struct {
 	Terminal *progress.Terminal
 	// NewSender creates the pipeline's Sender, and is called once. The pipeline doesn't start the Sender: the caller of New must do that.
 	NewSender func(Listener) Sender
-	Message   sink.MessageConfig
+	Message   message.Config
 	// CheckPlace is called before each message is decoded. Its error ends the reading, as if the walsender had failed there.
 	CheckPlace func() error
 	// OnStreaming is called once, when any backfill is done and the pipeline begins to publish from the slot.

@@ -17,7 +17,7 @@ import (
 	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/relay/rowread"
 	"outbox-relay/replication"
-	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 	"outbox-relay/sink/route"
 )
 
@@ -118,7 +118,7 @@ type Rows interface {
 	// IsParkedByHand reports whether an operator has parked the event with the park command.
 	IsParkedByHand(ctx context.Context, e *event.Event) (bool, error)
 	// SampleSubjects returns the subjects of some recent and pending rows.
-	SampleSubjects(context.Context, sink.MessageConfig) ([]rowread.SubjectSample, error)
+	SampleSubjects(context.Context, message.Config) ([]rowread.SubjectSample, error)
 	// FailsAlone reports whether an error affects only one of several tables, so that the relay can continue with the rest.
 	FailsAlone(error) bool
 }

@@ -22,7 +22,7 @@ import (
 	"outbox-relay/internal/relay/decoding"
 	"outbox-relay/internal/relay/errclass"
 	"outbox-relay/internal/relay/telemetry"
-	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 )
 
 // publisher sends events to the stream in the order in which it gets them, and records their outcomes in
@@ -41,7 +41,7 @@ type publisher struct {
 	trace         Tracer
 	halt          bool   // stop before an event that can't be published, instead of parking it
 	stream        string // the stream's name, or route.AnyStream
-	message       sink.MessageConfig
+	message       message.Config
 	followsRows   bool
 	onlyRecords   bool
 	byTime        bool     // a table is partitioned by created_at
@@ -182,7 +182,7 @@ func (p *publisher) sendEvent(index uint64, e *event.Event) error {
 	if err == nil {
 		return nil // before errors.As, whose target would be allocated for every event
 	}
-	var rejection *sink.RejectedError
+	var rejection *message.RejectedError
 	if !errors.As(err, &rejection) {
 		return err
 	}
@@ -201,7 +201,7 @@ func (p *publisher) partitionTime(e *event.Event) (created time.Time) {
 func (p *publisher) rejectEarly(e *event.Event) error {
 	err := p.sender.Fits(e)
 	if judged := p.barrier.judged; err != nil && (judged == nil || *judged != e.Position.Commit) {
-		_, err = sink.Preview(p.message, e)
+		_, err = message.Preview(p.message, e)
 	}
 	return err
 }

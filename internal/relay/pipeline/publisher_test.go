@@ -15,6 +15,7 @@ import (
 	"outbox-relay/internal/relay/telemetry"
 	"outbox-relay/internal/test/testenv"
 	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 	"outbox-relay/sink/window"
 )
 
@@ -50,7 +51,7 @@ func TestSkippedEventTakesOneRound(t *testing.T) {
 	link := testenv.NewProxy(t, strings.TrimPrefix(testenv.NATS(t, testenv.NATSOptions{}).URL(), "nats://"))
 	config := sink.Config{Servers: []string{"nats://" + link.Addr()}, InboxPrefix: "_INBOX", MaxInflight: 100, MaxBytes: 1 << 20,
 		Stream:  sink.StreamConfig{Name: "EVENTS", Subjects: "events", Create: true, Replicas: 1},
-		Message: sink.MessageConfig{Subject: []sink.Token{{Literal: "events"}}}}
+		Message: message.Config{Subject: []message.Token{{Literal: "events"}}}}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	log := slog.New(slog.DiscardHandler)

@@ -24,7 +24,7 @@ import (
 	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/relay/errclass"
 	"outbox-relay/internal/relay/rowread"
-	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 )
 
 // row is a row of an outbox. An empty value is NULL.
@@ -277,7 +277,7 @@ func (d *database) IsParkedByHand(ctx context.Context, e *event.Event) (bool, er
 	return d.HasFailed(ctx, e)
 }
 
-func (d *database) SampleSubjects(context.Context, sink.MessageConfig) ([]rowread.SubjectSample, error) {
+func (d *database) SampleSubjects(context.Context, message.Config) ([]rowread.SubjectSample, error) {
 	return nil, errors.ErrUnsupported
 }
 

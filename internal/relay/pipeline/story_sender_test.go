@@ -12,7 +12,7 @@ import (
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/event/rowversion"
 	"outbox-relay/internal/fault"
-	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 	"outbox-relay/sink/window"
 )
 
@@ -170,7 +170,7 @@ func (s *sender) Drain(ctx context.Context) error {
 
 func (s *sender) Fits(e *event.Event) error {
 	if len(e.Payload) > s.knownLimit {
-		return &sink.RejectedError{Reason: "too large"}
+		return &message.RejectedError{Reason: "too large"}
 	}
 	return nil
 }

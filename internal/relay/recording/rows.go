@@ -15,7 +15,7 @@ import (
 	"outbox-relay/internal/relay/endpoints"
 	"outbox-relay/internal/relay/errclass"
 	"outbox-relay/internal/relay/rowread"
-	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 )
 
 // pageBytes limits the total size of the rows that one statement reads.
@@ -161,7 +161,7 @@ func (t Rows) IsParkedByHand(ctx context.Context, e *event.Event) (bool, error) 
 }
 
 // SampleSubjects returns the subjects of some recent and pending rows.
-func (t Rows) SampleSubjects(ctx context.Context, message sink.MessageConfig) ([]rowread.SubjectSample, error) {
+func (t Rows) SampleSubjects(ctx context.Context, message message.Config) ([]rowread.SubjectSample, error) {
 	return query(ctx, t.recorder, func(ctx context.Context, db *endpoints.Database) ([]rowread.SubjectSample, error) {
 		return rowread.SampleSubjects(ctx, db.SQL, db.Tables.Usable(), message)
 	})

@@ -14,7 +14,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 )
 
 // SubjectSample is a subject that rows have.
@@ -35,7 +35,7 @@ const (
 
 // SampleSubjects returns the subjects of the rows with the highest and the lowest ids, and of those on the table's last pages, where new rows
 // with random ids are. Of the lowest ids, only pending rows count. A table that can't be read adds to the error, and the others are still read.
-func SampleSubjects(ctx context.Context, conn *pgx.Conn, tables outbox.Table, message sink.MessageConfig) (samples []SubjectSample, err error) {
+func SampleSubjects(ctx context.Context, conn *pgx.Conn, tables outbox.Table, message message.Config) (samples []SubjectSample, err error) {
 	failures, err := postgres.ReadEach(ctx, conn, tables.All(), func(ctx context.Context, conn postgres.Queryer, t outbox.Table) (failure, _ error) {
 		r := newSubjectReader(t, message)
 		rows, _ := conn.Query(ctx, selectSample(t, r.values))
@@ -48,7 +48,7 @@ func SampleSubjects(ctx context.Context, conn *pgx.Conn, tables outbox.Table, me
 }
 
 // VisitChosenSubjects visits all subjects of the rows that a replay has chosen. None counts as pending.
-func VisitChosenSubjects(ctx context.Context, conn *pgx.Conn, t outbox.Table, chosen outbox.Selection, message sink.MessageConfig,
+func VisitChosenSubjects(ctx context.Context, conn *pgx.Conn, t outbox.Table, chosen outbox.Selection, message message.Config,
 	visit func(SubjectSample) error) error {
 	r := newSubjectReader(t, message)
 	m := t.Mapping()
@@ -63,19 +63,19 @@ func VisitChosenSubjects(ctx context.Context, conn *pgx.Conn, t outbox.Table, ch
 // subjectReader makes subjects from only the columns that the template names.
 type subjectReader struct {
 	table   outbox.Table
-	message sink.MessageConfig
+	message message.Config
 	values  []string // the SQL of these columns, after a constant that keeps the list from being empty
 	dest    []any    // for a sample's id, state and count, and the values
 	sample  SubjectSample
 	event   event.Event
 }
 
-func newSubjectReader(t outbox.Table, message sink.MessageConfig) *subjectReader {
-	message.Columns = t.Columns
-	r := &subjectReader{table: t, message: message, values: []string{"null::text"}}
+func newSubjectReader(t outbox.Table, config message.Config) *subjectReader {
+	config.Columns = t.Columns
+	r := &subjectReader{table: t, message: config, values: []string{"null::text"}}
 	r.dest = []any{&r.sample.ID, &r.sample.IsPending, &r.sample.IsParked, &r.sample.Rows, nil}
 	for _, field := range binding.New(t.Columns, &r.event).Fields {
-		if slices.ContainsFunc(message.Subject, func(token sink.Token) bool { return t.Columns.Find(&r.event, token.Column) == field.Value }) {
+		if slices.ContainsFunc(config.Subject, func(token message.Token) bool { return t.Columns.Find(&r.event, token.Column) == field.Value }) {
 			r.values = append(r.values, "left("+t.Mapping().Value(field)+", 4096)")
 			r.dest = append(r.dest, field.Value)
 		}
@@ -88,7 +88,7 @@ func (r *subjectReader) visitRows(rows pgx.Rows, visit func(SubjectSample) error
 	_, err := pgx.ForEachRow(rows, r.dest, func() error {
 		r.sample.ID = r.table.Naming.Name(r.sample.ID)
 		r.event.ID = []byte(r.sample.ID)
-		r.sample.Subject = sink.Subject(r.message, &r.event)
+		r.sample.Subject = message.Subject(r.message, &r.event)
 		if r.sample.Subject == "" {
 			return nil
 		}

@@ -22,6 +22,7 @@ import (
 	"outbox-relay/internal/test/testenv/pgserver/child"
 	"outbox-relay/internal/tools/bench/measure"
 	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 	"outbox-relay/sink/route"
 	"outbox-relay/sink/window"
 )
@@ -106,8 +107,8 @@ func (b *broker) publishRaw(ctx context.Context, w Workload) (float64, error) {
 	if err != nil {
 		return 0, err
 	}
-	chain := client.NewChain(sink.Origin{Stream: stream, LookEvery: time.Minute, Message: sink.MessageConfig{
-		Subject:     []sink.Token{{Literal: "raw"}, {Column: "aggregate_type"}, {Column: "event_type"}},
+	chain := client.NewChain(sink.Origin{Stream: stream, LookEvery: time.Minute, Message: message.Config{
+		Subject:     []message.Token{{Literal: "raw"}, {Column: "aggregate_type"}, {Column: "event_type"}},
 		CloudEvents: w.Headers == "cloudevents", IDHeader: w.MessageID, Source: "/bench/raw", Timeline: 1,
 	}}, indifferent{}, blindInspector{})
 	ctx, cancel := context.WithCancel(ctx)

@@ -1,4 +1,4 @@
-package sink
+package message
 
 import (
 	"errors"
@@ -13,20 +13,20 @@ import (
 )
 
 // rowHeaders adds the row's own headers to the message.
-func (b *builder) rowHeaders() error {
+func (b *Builder) rowHeaders() error {
 	err := header.Each(&b.config.Columns, &b.event, b.rowHeader)
 	if errors.Is(err, header.ErrNoObject) {
-		return rejected("%s", err)
+		return Rejectf("%s", err)
 	}
 	return err
 }
 
 // rowHeader validates one of the row's headers, and adds it to the message.
-func (b *builder) rowHeader(name string, value []byte) error {
+func (b *Builder) rowHeader(name string, value []byte) error {
 	attribute := len(name) > 3 && strings.EqualFold(name[:3], "ce-")
 	switch {
 	case !header.IsLegalName(name):
-		return rejected("the row's header %q cannot be a header's name: it is empty, or has a space, a colon or a character that is not printable ASCII", quote.Cut(name))
+		return Rejectf("the row's header %q cannot be a header's name: it is empty, or has a space, a colon or a character that is not printable ASCII", quote.Cut(name))
 	case strings.EqualFold(name, header.TTL):
 		if err := b.checkTTL(string(value)); err != nil {
 			return err
@@ -36,16 +36,16 @@ func (b *builder) rowHeader(name string, value []byte) error {
 	case b.repeatsID(name, value):
 		return nil
 	case header.IsReserved(name):
-		return rejected("the row's header %q is reserved: rows can't set names that start with Nats- or Outbox-, except Nats-TTL, or the CloudEvents attributes that the relay sets", quote.Cut(name))
+		return Rejectf("the row's header %q is reserved: rows can't set names that start with Nats- or Outbox-, except Nats-TTL, or the CloudEvents attributes that the relay sets", quote.Cut(name))
 	case !header.IsLegalValue(value):
-		return rejected("the row's header %q has a control character in its value", quote.Cut(name))
+		return Rejectf("the row's header %q has a control character in its value", quote.Cut(name))
 	case isStatus(name, value) && len(b.event.Payload) == 0:
-		return rejected("the row's header Status, with an empty payload, makes clients take the event for a control message: rename the header")
+		return Rejectf("the row's header Status, with an empty payload, makes clients take the event for a control message: rename the header")
 	}
 	if problem := b.findClientProblem(name, value); problem != "" {
 		b.unreadable = fmt.Sprintf("%q: %s", quote.Cut(name), problem)
 		if b.config.ParkUnreadable {
-			return rejected("some clients can't read the row's header %s", b.unreadable)
+			return Rejectf("some clients can't read the row's header %s", b.unreadable)
 		}
 	}
 	if !attribute {
@@ -61,8 +61,8 @@ func (b *builder) rowHeader(name string, value []byte) error {
 }
 
 // repeatsID reports whether one of the row's headers only has the row's id, in a place where the relay puts the event's id anyway.
-func (b *builder) repeatsID(name string, value []byte) bool {
-	isIDHeader := strings.EqualFold(name, natsID) || b.config.CloudEvents && strings.EqualFold(name, "ce-id")
+func (b *Builder) repeatsID(name string, value []byte) bool {
+	isIDHeader := strings.EqualFold(name, NATSIDHeader) || b.config.CloudEvents && strings.EqualFold(name, "ce-id")
 	if !isIDHeader {
 		return false
 	}
@@ -79,9 +79,9 @@ const maxTTL = 200 * 365 * 24 * time.Hour
 
 // checkTTL rejects a Nats-TTL header if its value is invalid, or if the stream doesn't support TTLs. The relay must check that
 // itself, since an old server silently ignores the header. Source: parseMessageTTL in nats-server's server/stream.go.
-func (b *builder) checkTTL(value string) error {
-	if !b.expires {
-		return rejected("the row's header Nats-TTL needs a stream that allows it: set allow_msg_ttl (nats-server 2.11 or newer)")
+func (b *Builder) checkTTL(value string) error {
+	if !b.AllowsTTL {
+		return Rejectf("the row's header Nats-TTL needs a stream that allows it: set allow_msg_ttl (nats-server 2.11 or newer)")
 	}
 	lifetime, err := time.ParseDuration(value)
 	// A plain number without a sign means seconds.
@@ -90,7 +90,7 @@ func (b *builder) checkTTL(value string) error {
 		err = nil
 	}
 	if value != "never" && (err != nil || lifetime < time.Second || lifetime > maxTTL) {
-		return rejected("the row's header Nats-TTL is %q: write a duration of at least a second and at most 200 years, such as 90s or 24h, or never", quote.Cut(value))
+		return Rejectf("the row's header Nats-TTL is %q: write a duration of at least a second and at most 200 years, such as 90s or 24h, or never", quote.Cut(value))
 	}
 	return nil
 }

@@ -1,4 +1,4 @@
-package sink
+package message
 
 import (
 	"testing"
@@ -27,12 +27,12 @@ func TestPatternOmitsTheAggregateID(t *testing.T) {
 		e := sample()
 		e.AggregateID = []byte(c.id)
 		e.EventType = []byte(c.eventType)
-		b := newBuilder(MessageConfig{Subject: c.template})
-		if err := b.build(e, anyLimit); err != nil {
+		b := NewBuilder(Config{Subject: c.template})
+		if err := b.Build(e, anyLimit); err != nil {
 			t.Fatal(err)
 		}
 		subject := string(b.subject)
-		if got := b.makePattern(subject); got != c.want || !route.MatchesAny([]string{got}, subject) {
+		if got := b.MakePattern(subject); got != c.want || !route.MatchesAny([]string{got}, subject) {
 			t.Errorf("%s with the id %q has the pattern %s, want %s", subject, c.id, got, c.want)
 		}
 	}

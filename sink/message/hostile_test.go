@@ -1,4 +1,4 @@
-package sink
+package message
 
 import (
 	"bytes"
@@ -87,12 +87,12 @@ func FuzzHostileEvent(f *testing.F) {
 			e.Headers = []byte(headers)
 		}
 		given, legal := forRows(headers)
-		err := newBuilder(messageConfig).build(e, 1<<20)
+		err := NewBuilder(messageConfig).Build(e, 1<<20)
 		var rejection *RejectedError
 		switch size := len(aggregateType + eventType + aggregateID + version + headers); {
 		case err != nil && !errors.As(err, &rejection):
 			t.Fatal(err)
-		case err != nil && legal && 6*size+len(payload) < maxHeaders-1000:
+		case err != nil && legal && 6*size+len(payload) < MaxHeaders-1000:
 			t.Fatalf("refused: %v", err)
 		case err == nil && !legal:
 			t.Fatalf("the headers %q are accepted", headers)

@@ -1,4 +1,4 @@
-package sink
+package message
 
 // This file handles the headers that have a special meaning to client libraries. For those of the server, see header.IsReserved.
 
@@ -28,7 +28,7 @@ var attributeName = regexp.MustCompile(`^[a-z0-9]+$`)
 
 // findClientProblem returns why some clients would drop a message with this header, or an empty string if no problem is known.
 // Source: the CloudEvents specification 1.0, "Context Attributes".
-func (b *builder) findClientProblem(name string, value []byte) string {
+func (b *Builder) findClientProblem(name string, value []byte) string {
 	attribute, isAttribute := strings.CutPrefix(strings.ToLower(name), "ce-")
 	switch {
 	case isStatus(name, value):
@@ -59,7 +59,7 @@ var notASCII = regexp.MustCompile(`[^[:ascii:]]+`)
 // If EncodeHeaders is off, the value stays unchanged, and non-ASCII characters cause a warning. If it is on, a value with "%"
 // or non-ASCII characters is percent-encoded. Headers such as baggage must stay parsable, so only their non-ASCII characters
 // are encoded.
-func (b *builder) encodeOrWarn(name string, value []byte) []byte {
+func (b *Builder) encodeOrWarn(name string, value []byte) []byte {
 	switch isASCII := header.IsASCII(value); {
 	case !b.config.EncodeHeaders && !isASCII:
 		b.unreadable = fmt.Sprintf("%q: %s", quote.Cut(name), beyondASCII)
@@ -113,7 +113,7 @@ func (d *declaredType) note(name string, value []byte) []byte {
 func compactType(value []byte) []byte { return bytes.ReplaceAll(value, []byte("; "), []byte(";")) }
 
 // addContentType adds the headers content-type and ce-datacontenttype. It skips a header that the row already sets.
-func (b *builder) addContentType() {
+func (b *Builder) addContentType() {
 	var header, attribute []byte
 	if b.declared.value == nil {
 		header = b.contentType()
@@ -132,15 +132,3 @@ func (b *builder) addContentType() {
 		b.plain(contentTypeAttribute, attribute)
 	}
 }
-
-// reportUnreadable reports an event that is published although some clients will drop it.
-func (c *Client) reportUnreadable(id []byte, header string) {
-	c.unreadable.Add(1)
-	c.causes.unreadable.Again("published an event with a header that some clients can't read", "id", string(id), "reason", header,
-		"remedy", "correct the header in the application; or set OUTBOX_ON_UNREADABLE_HEADER=encode to percent-encode values outside ASCII, "+
-			"or OUTBOX_ON_UNREADABLE_HEADER=park to park events with other faults")
-	c.causes.unreadable.Lapse("no more events with headers that clients can't read")
-}
-
-// Unreadable returns how many events were sent since Connect with a header that some clients can't read.
-func (c *Client) Unreadable() uint64 { return c.unreadable.Load() }

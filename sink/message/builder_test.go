@@ -1,4 +1,4 @@
-package sink
+package message
 
 import (
 	"bytes"
@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"net"
 	"net/url"
 	"strconv"
 	"strings"
@@ -20,7 +21,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-var messageConfig = MessageConfig{
+var messageConfig = Config{
 	Subject:     []Token{{Literal: "events"}, {Column: "aggregate_type"}, {Column: "event_type"}},
 	CloudEvents: true,
 	Source:      "/shop/größe slot",
@@ -80,8 +81,8 @@ func TestSubjectThatKeepsDots(t *testing.T) {
 	for value, want := range map[string]string{"order.line.created": "order.line.created", "created": "created", "": "=", "a..b.": "a.=.b.=", "a b.*": "a=20b.=2A", long + ".y": "=~"} {
 		e := sample()
 		e.EventType = []byte(value)
-		b := newBuilder(MessageConfig{Subject: []Token{{Literal: "events"}, {Column: "event_type", Rest: true}}})
-		if err := b.build(e, anyLimit); err != nil {
+		b := NewBuilder(Config{Subject: []Token{{Literal: "events"}, {Column: "event_type", Rest: true}}})
+		if err := b.Build(e, anyLimit); err != nil {
 			t.Fatal(err)
 		}
 		if got := string(b.subject); got != "events."+want && (want != "=~" || !strings.Contains(got, want)) {
@@ -120,20 +121,28 @@ func FuzzSubjectToken(f *testing.F) {
 // returns the message that a consumer gets.
 type echo struct {
 	testing.TB
-	client *Client
-	got    chan *nats.Msg
+	publisher net.Conn
+	consumer  *nats.Conn
+	got       chan *nats.Msg
 }
 
 func newEcho(t testing.TB) *echo {
 	t.Helper()
 	server := testenv.NATS(t, testenv.NATSOptions{})
-	client := connectTo(t, Config{Servers: []string{server.URL()}})
+	publisher, err := net.Dial("tcp", strings.TrimPrefix(server.URL(), "nats://"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { publisher.Close() })
+	if _, err := publisher.Write([]byte(`CONNECT {"headers":true,"verbose":false}` + "\r\n")); err != nil {
+		t.Fatal(err)
+	}
 	consumer, err := nats.Connect(server.URL())
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(consumer.Close)
-	e := &echo{TB: t, client: client, got: make(chan *nats.Msg, 10)}
+	e := &echo{TB: t, publisher: publisher, consumer: consumer, got: make(chan *nats.Msg, 10)}
 	if _, err := consumer.ChanSubscribe(">", e.got); err != nil {
 		t.Fatal(err)
 	}
@@ -145,17 +154,16 @@ func newEcho(t testing.TB) *echo {
 
 // send returns what arrives of an event: the headers but for the expected
 // sequence, which it checks.
-func (e *echo) send(config MessageConfig, event *event.Event) *nats.Msg {
+func (e *echo) send(config Config, event *event.Event) *nats.Msg {
 	e.Helper()
-	b := newBuilder(config)
-	if err := b.build(event, anyLimit); err != nil {
+	b := NewBuilder(config)
+	if err := b.Build(event, anyLimit); err != nil {
 		e.Fatal(err)
 	}
 	const reply, sequence = "_INBOX_outbox.x.1.2", 1234567
-	if err := e.client.wire.publish(e.Context(), func(dst []byte) []byte { return b.appendPublish(dst, []byte(reply), sequence) }); err != nil {
+	if _, err := e.publisher.Write(b.AppendPublish(nil, []byte(reply), sequence)); err != nil {
 		e.Fatal(err)
 	}
-	e.client.wire.flush()
 	select {
 	case msg := <-e.got:
 		if msg.Reply != reply {
@@ -167,7 +175,7 @@ func (e *echo) send(config MessageConfig, event *event.Event) *nats.Msg {
 		msg.Header.Del("Nats-Expected-Last-Sequence")
 		return msg
 	case <-time.After(time.Minute):
-		e.Fatalf("nothing arrives; the connection says %v", e.client.nc.LastError())
+		e.Fatal("nothing arrives")
 		return nil
 	}
 }
@@ -220,7 +228,7 @@ func TestMessageArrives(t *testing.T) {
 		}
 	})
 	t.Run("long tokens", func(t *testing.T) {
-		config := MessageConfig{Subject: []Token{{Literal: "events"}, {Column: "tenant"}}, Columns: event.Columns{Extra: []string{"tenant"}}}
+		config := Config{Subject: []Token{{Literal: "events"}, {Column: "tenant"}}, Columns: event.Columns{Extra: []string{"tenant"}}}
 		event := sample()
 		event.Extra = [][]byte{[]byte(strings.Repeat("ö", 300))}
 		msg := e.send(config, event)
@@ -231,7 +239,7 @@ func TestMessageArrives(t *testing.T) {
 		}
 	})
 	t.Run("NULL and a big one", func(t *testing.T) {
-		config := MessageConfig{Subject: []Token{{Literal: "events"}, {Column: "aggregate_id"}, {Literal: "x"}}}
+		config := Config{Subject: []Token{{Literal: "events"}, {Column: "aggregate_id"}, {Literal: "x"}}}
 		event := sample()
 		event.Payload = bytes.Repeat([]byte("0123456789abcdef"), 60_000)
 		msg := e.send(config, event)
@@ -258,10 +266,10 @@ func TestTimes(t *testing.T) {
 		"2026-01-02 03:04:05+05:30":         "",
 		"02/01/2026 03:04:05.000000 UTC+00": "",
 	} {
-		b := newBuilder(messageConfig)
+		b := NewBuilder(messageConfig)
 		e := sample()
 		e.CreatedAt = []byte(value)
-		if err := b.build(e, anyLimit); err != nil {
+		if err := b.Build(e, anyLimit); err != nil {
 			t.Fatal(err)
 		}
 		_, rest, there := strings.Cut(string(b.headers), "\r\nce-time: ")
@@ -325,7 +333,7 @@ func TestRejections(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			e := sample()
 			c.change(e)
-			requireRejection(t, newBuilder(messageConfig).build(e, anyLimit), c.want)
+			requireRejection(t, NewBuilder(messageConfig).Build(e, anyLimit), c.want)
 		})
 	}
 }
@@ -335,9 +343,9 @@ func TestLifetimeOfAMessage(t *testing.T) {
 	for value, want := range map[string]string{"90": "", "24h": "", "never": "", "0": "at least a second", "10ms": "at least a second", "-1s": "at least a second", "soon": "at least a second"} {
 		e := sample()
 		e.Headers = []byte(`{"nats-ttl": "` + value + `"}`)
-		b := newBuilder(messageConfig)
-		b.expires = true
-		requireRejection(t, b.build(e, anyLimit), want)
+		b := NewBuilder(messageConfig)
+		b.AllowsTTL = true
+		requireRejection(t, b.Build(e, anyLimit), want)
 	}
 }
 
@@ -356,38 +364,38 @@ func requireRejection(t *testing.T, err error, want string) {
 // over is refused before it is sent.
 func TestSizes(t *testing.T) {
 	e := newEcho(t)
-	whole := func(b *builder) int { return len(b.appendPublish(nil, nil, ^uint64(0))) }
+	whole := func(b *Builder) int { return len(b.AppendPublish(nil, nil, ^uint64(0))) }
 	t.Run("headers", func(t *testing.T) {
 		event := sample()
 		pad := func(n int) { event.Headers = []byte(`{"pad": "` + strings.Repeat("p", n) + `"}`) }
 		pad(0)
-		b := newBuilder(messageConfig)
-		if err := b.build(event, anyLimit); err != nil {
+		b := NewBuilder(messageConfig)
+		if err := b.Build(event, anyLimit); err != nil {
 			t.Fatal(err)
 		}
-		room := maxHeaders - (len(headerLine) + len(sequenceName) + longest + len("\r\n") + len(b.headers) + len("\r\n"))
+		room := MaxHeaders - (len(headerLine) + len(sequenceName) + longest + len("\r\n") + len(b.headers) + len("\r\n"))
 		pad(room)
 		e.send(messageConfig, event)
 		pad(room + 1)
-		requireRejection(t, b.build(event, anyLimit), "65536 bytes: NATS accepts at most 65535")
+		requireRejection(t, b.Build(event, anyLimit), "65536 bytes: NATS accepts at most 65535")
 	})
 	t.Run("message", func(t *testing.T) {
-		limit := int(e.client.nc.MaxPayload())
+		limit := int(e.consumer.MaxPayload())
 		event := sample()
-		b := newBuilder(messageConfig)
+		b := NewBuilder(messageConfig)
 		event.Payload = nil
-		if err := b.build(event, limit); err != nil {
+		if err := b.Build(event, limit); err != nil {
 			t.Fatal(err)
 		}
-		line, _, _ := bytes.Cut(b.appendPublish(nil, nil, ^uint64(0)), []byte("\r\n"))
+		line, _, _ := bytes.Cut(b.AppendPublish(nil, nil, ^uint64(0)), []byte("\r\n"))
 		room := limit - (whole(b) - len(line) - len("\r\n\r\n")) // the control line and the end do not count
 		event.Payload = bytes.Repeat([]byte("p"), room)
 		e.send(messageConfig, event)
 		event.Payload = append(event.Payload, 'p')
-		requireRejection(t, b.build(event, limit), fmt.Sprintf("the server or the stream accepts at most %d", limit))
+		requireRejection(t, b.Build(event, limit), fmt.Sprintf("the server or the stream accepts at most %d", limit))
 	})
 	t.Run("subject", func(t *testing.T) {
-		config := MessageConfig{}
+		config := Config{}
 		var extra [][]byte
 		for i := range 17 { // of at most 218 bytes each, and a dot
 			name := fmt.Sprint("c", i)
@@ -399,11 +407,8 @@ func TestSizes(t *testing.T) {
 		event.Extra = extra
 		e.send(config, event) // 3,722 bytes
 		config.Subject = append(config.Subject, Token{Literal: strings.Repeat("y", 200)})
-		requireRejection(t, newBuilder(config).build(event, anyLimit), "the subject has 3923 bytes")
+		requireRejection(t, NewBuilder(config).Build(event, anyLimit), "the subject has 3923 bytes")
 	})
-	if got := e.client.Reconnects(); got != 0 {
-		t.Errorf("the server closed the connection %d times", got)
-	}
 }
 
 // A builder serves one event after the other: nothing of one is left in the next.
@@ -415,31 +420,31 @@ func TestBuilderForgets(t *testing.T) {
 	rich.Extra, rich.AggregateID, rich.Headers = [][]byte{[]byte(strings.Repeat("t", 500))}, []byte("a"), []byte(`{"k": "v"}`)
 	poor := sample()
 	poor.Extra = [][]byte{nil}
-	b := newBuilder(config)
-	if err := b.build(poor, anyLimit); err != nil {
+	b := NewBuilder(config)
+	if err := b.Build(poor, anyLimit); err != nil {
 		t.Fatal(err)
 	}
-	want := b.appendPublish(nil, []byte("r"), 1)
+	want := b.AppendPublish(nil, []byte("r"), 1)
 	for _, e := range []*event.Event{rich, poor} {
-		if err := b.build(e, anyLimit); err != nil {
+		if err := b.Build(e, anyLimit); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if got := b.appendPublish(nil, []byte("r"), 1); !bytes.Equal(got, want) {
+	if got := b.AppendPublish(nil, []byte("r"), 1); !bytes.Equal(got, want) {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }
 
 func TestBuildingAllocatesNothing(t *testing.T) {
-	b := newBuilder(messageConfig)
+	b := NewBuilder(messageConfig)
 	e := sample()
 	e.AggregateID = []byte("order 7")
 	var out []byte
 	allocations := testing.AllocsPerRun(1000, func() {
-		if err := b.build(e, anyLimit); err != nil {
+		if err := b.Build(e, anyLimit); err != nil {
 			t.Fatal(err)
 		}
-		out = b.appendPublish(out[:0], []byte("_INBOX_outbox.x.1.2"), 1234567)
+		out = b.AppendPublish(out[:0], []byte("_INBOX_outbox.x.1.2"), 1234567)
 	})
 	t.Logf("%v allocations a message", allocations)
 	if allocations != 0 {
@@ -461,15 +466,15 @@ func FuzzMessage(f *testing.F) {
 		e := sample()
 		e.Position = event.Position{Commit: pglogrepl.LSN(commit), Ordinal: ordinal}
 		e.ID, e.EventType, e.Payload = []byte(id), []byte(kind), payload
-		b := newBuilder(config)
-		if err := b.build(e, anyLimit); err != nil {
+		b := NewBuilder(config)
+		if err := b.Build(e, anyLimit); err != nil {
 			var rejection *RejectedError
 			if !errors.As(err, &rejection) {
 				t.Fatalf("%q: %v is no rejection", id, err)
 			}
 			return
 		}
-		subject, header, body := splitPublish(t, b.appendPublish(nil, []byte("_INBOX.1"), sequence))
+		subject, header, body := splitPublish(t, b.AppendPublish(nil, []byte("_INBOX.1"), sequence))
 		if strings.Count(subject, ".") != 2 || strings.Trim(subject, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-=~.") != "" {
 			t.Fatalf("subject %q", subject)
 		}

@@ -1,4 +1,4 @@
-package sink
+package message
 
 import (
 	"bytes"
@@ -16,8 +16,8 @@ import (
 
 // Subject returns the subject of the event's message; empty: it can't have one. It is for traces, and
 // builds no message.
-func Subject(config MessageConfig, e *event.Event) string {
-	b := newBuilder(config)
+func Subject(config Config, e *event.Event) string {
+	b := NewBuilder(config)
 	b.reset(e)
 	if b.makeSubject() != nil {
 		return ""
@@ -26,21 +26,21 @@ func Subject(config MessageConfig, e *event.Event) string {
 }
 
 // makeSubject writes the subject.
-func (b *builder) makeSubject() (err error) {
+func (b *Builder) makeSubject() (err error) {
 	if b.config.isVerbatim() {
 		b.subject = append(b.subject, *b.columns[0]...)
 		err = b.checkVerbatim(string(b.subject))
 	} else {
 		b.joinTokens()
 	}
-	if n := len(b.subject); n > maxControlLine-replyRoom {
-		return rejected("the subject has %d bytes: NATS accepts at most %d", n, maxControlLine-replyRoom)
+	if n := len(b.subject); n > maxControlLine-ReplyRoom {
+		return Rejectf("the subject has %d bytes: NATS accepts at most %d", n, maxControlLine-ReplyRoom)
 	}
 	return err
 }
 
 // joinTokens fills in the template. If a value is too long for a token and is cut, a header has it whole.
-func (b *builder) joinTokens() {
+func (b *Builder) joinTokens() {
 	b.dotted = nil
 	for i, token := range b.config.Subject {
 		if i > 0 {
@@ -63,9 +63,9 @@ func (b *builder) joinTokens() {
 	}
 }
 
-// makePattern returns the subject that was just built, with wildcards in place of the aggregate id. A column that gives
+// MakePattern returns the subject that was just built, with wildcards in place of the aggregate id. A column that gives
 // several tokens can contain that id, too.
-func (b *builder) makePattern(subject string) string {
+func (b *Builder) MakePattern(subject string) string {
 	var tokens []string
 	for i, token := range b.config.Subject {
 		isAggregateID := b.columns[i] == &b.event.AggregateID
@@ -147,10 +147,10 @@ func plain(c byte) bool {
 }
 
 // isVerbatim reports whether the subject is one column's value, without escaping.
-func (c MessageConfig) isVerbatim() bool { return len(c.Subject) == 1 && c.Subject[0].Rest }
+func (c Config) isVerbatim() bool { return len(c.Subject) == 1 && c.Subject[0].Rest }
 
 // checkVerbatim refuses a row's subject that the stream wouldn't store, or that would reach a service of NATS.
-func (b *builder) checkVerbatim(subject string) error {
+func (b *Builder) checkVerbatim(subject string) error {
 	problem := ""
 	tokens := strings.Split(subject, ".")
 	switch {
@@ -161,17 +161,40 @@ func (b *builder) checkVerbatim(subject string) error {
 	case !utf8.ValidString(subject) || strings.ContainsFunc(subject, func(r rune) bool { return unicode.IsSpace(r) || unicode.IsControl(r) }):
 		problem = "it has whitespace, a control character or invalid UTF-8"
 	case slices.ContainsFunc(reservedPrefixes, func(prefix string) bool { return strings.HasPrefix(subject, prefix) }),
-		strings.HasPrefix(subject+".", b.config.inbox+"."):
+		strings.HasPrefix(subject+".", b.config.InboxPrefix+"."):
 		problem = "NATS uses it for its own services or for replies"
-	case len(b.accepted) > 0 && !route.MatchesAny(b.accepted, subject):
-		problem = "the stream has only the subjects " + strings.Join(b.accepted, ", ")
+	case len(b.StreamSubjects) > 0 && !route.MatchesAny(b.StreamSubjects, subject):
+		problem = "the stream has only the subjects " + strings.Join(b.StreamSubjects, ", ")
 	default:
 		return nil
 	}
-	return rejected("the row's %s can't be used: %s", quote.Subject(subject), problem)
+	return Rejectf("the row's %s can't be used: %s", quote.Subject(subject), problem)
 }
 
 // reservedPrefixes begin the subjects of APIs, inboxes, service imports and gateways.
 //
 // Source: nats-server, server/accounts.go (replyPrefix) and server/gateway.go (gwReplyPrefix).
 var reservedPrefixes = []string{"$", "_INBOX", "_R_.", "_GR_."}
+
+// HasEncodedDot reports whether the subject has a dot that was encoded, and that consumers are likely to filter by.
+func (b *Builder) HasEncodedDot() bool { return b.dotted != nil }
+
+// AdviseOnDots says how to get a subject without encoded dots. It requires HasEncodedDot.
+func (b *Builder) AdviseOnDots() string {
+	template := b.config.Subject
+	const guide = "docs/message.md#keeping-the-dots"
+	if b.dotted != &template[len(template)-1] {
+		return "use this subject in consumers' filters, or write " + b.dotted.Column + " without dots: only the last value of a subject can keep them; see " + guide
+	}
+	var parts []string
+	for _, token := range template[:len(template)-1] {
+		if token.Column == "" {
+			parts = append(parts, token.Literal)
+		} else {
+			parts = append(parts, "{"+token.Column+"}")
+		}
+	}
+	keepingDots := strings.Join(append(parts, "{"+b.dotted.Column+">}"), ".")
+	return "use this subject in consumers' filters; or keep the dots with OUTBOX_SUBJECT=" + quote.Shell(keepingDots) +
+		", but first prepare the stream and its consumers as in " + guide
+}
