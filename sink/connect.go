@@ -25,7 +25,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
-	"math/rand/v2"
 	"net"
 	"net/url"
 	"slices"
@@ -36,6 +35,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/backoff"
 	"outbox-relay/internal/base/repeat"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
@@ -186,7 +186,7 @@ func (c *Client) options() []nats.Option {
 	return append([]nats.Option{
 		nats.Name("outbox-relay"),
 		nats.MaxReconnects(-1),
-		nats.CustomReconnectDelay(func(int) time.Duration { return 250*time.Millisecond + rand.N(250*time.Millisecond) }),
+		nats.CustomReconnectDelay(func(int) time.Duration { return backoff.Jitter(500 * time.Millisecond) }),
 		nats.ReconnectBufSize(-1), // a publish while disconnected fails: the chain sends again
 		nats.IgnoreAuthErrorAbort(),
 		nats.ReconnectOnFlusherError(),
@@ -325,7 +325,7 @@ func (c *Client) dial(ctx context.Context) error {
 		unreached := &fault.Error{What: "connect to NATS: " + err.Error(), Remedy: adviseUnreached(err)}
 		wait.ReportFailure(ctx, &fault.Error{What: err.Error(), Remedy: unreached.Remedy, Cause: err})
 		c.causes.away.Again("waiting for NATS", "error", err, "remedy", unreached.Remedy)
-		if unreached.Cause = wait.For(ctx, Backoff(attempt)); unreached.Cause != nil {
+		if unreached.Cause = wait.For(ctx, Backoff.Delay(attempt)); unreached.Cause != nil {
 			return unreached
 		}
 	}
@@ -437,8 +437,5 @@ func (c *Client) Close() {
 	}
 }
 
-// Backoff is the pause before attempt n (from 0) of what can pass: 100 ms,
-// doubling up to 5 s.
-func Backoff(n int) time.Duration {
-	return min(5*time.Second, 100*time.Millisecond<<min(n, 10))
-}
+// Backoff has the delays before the retries after a transient error.
+var Backoff = backoff.Doubling{First: 100 * time.Millisecond, Max: 5 * time.Second}

@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
+	"outbox-relay/internal/base/backoff"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
 	"outbox-relay/sink/message"
@@ -31,7 +31,7 @@ func (ch *Chain) resync(ctx context.Context, why *window.Breakage) error {
 	}
 	for ; ; attempt++ {
 		if attempt > 0 {
-			reconnected, err := ch.pause(ctx, jitter(Backoff(attempt-1)))
+			reconnected, err := ch.pause(ctx, backoff.Jitter(Backoff.Delay(attempt-1)))
 			if err != nil {
 				return err
 			}
@@ -447,10 +447,6 @@ func (ch *Chain) pause(ctx context.Context, d time.Duration) (reconnected bool, 
 		return false, nil
 	}
 }
-
-// jitter returns between half of d and d, so that relays which lost the same server don't all come back at
-// once.
-func jitter(d time.Duration) time.Duration { return d/2 + rand.N(d/2) }
 
 // final reports whether an error ends the chain, because another attempt can't help.
 func final(err error) bool {

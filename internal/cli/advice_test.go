@@ -123,11 +123,9 @@ func findUsageError(t *testing.T, args []string) error {
 		}
 	}
 	t.Setenv("OUTBOX_POSTGRES_URL", "postgres:///app?host="+t.TempDir())
-	args, err := normalizeCommandLine(root, args)
-	if err == nil {
-		root.SetArgs(args)
-		err = root.Execute()
-	}
+	root.RunE = func(*cobra.Command, []string) error { return nil }
+	root.SetArgs(args)
+	err := root.Execute()
 	if err == nil || classifyError(err).code != exitUsage || strings.Contains(err.Error(), "is not the one that OUTBOX_SLOT names") {
 		return nil
 	}
@@ -168,7 +166,7 @@ func TestMentionedFlagsExist(t *testing.T) {
 		}
 		for _, arg := range args {
 			spelling, _, _ := strings.Cut(arg, "=")
-			if name, isFlag := strings.CutPrefix(spelling, "--"); isFlag && name != "" && name != "help" && cmd.Flags().Lookup(name) == nil {
+			if name, isFlag := strings.CutPrefix(spelling, "--"); isFlag && name != "" && name != "help" && cmd.Flag(name) == nil {
 				t.Errorf("%s mentions %q, and %s has no flag %s", a.where, a.line, cmd.Name(), spelling)
 			}
 		}

@@ -38,6 +38,7 @@ type streams struct {
 }
 
 // newRootCommand returns the command table. Parsing, help, completion and the manual page all read it.
+// Without a command, the root runs the relay.
 // A name in backquotes in a flag's usage is the placeholder for its value.
 func newRootCommand(build Build, std streams) *cobra.Command {
 	root := &cobra.Command{
@@ -45,7 +46,11 @@ func newRootCommand(build Build, std streams) *cobra.Command {
 		Short:         "publishes the events of a Postgres outbox table to NATS JetStream",
 		SilenceErrors: true,
 		SilenceUsage:  true,
+		Args:          rejectUnknownCommand,
+		Version:       build.Version,
+		RunE:          func(*cobra.Command, []string) error { return runRelay(build, std) },
 	}
+	root.SetVersionTemplate(build.describe())
 	help := newHelpCommand(build, std)
 	addGroup(root, "To start", newInitCommand(std), newMigrateCommand(std), newRunCommand(build, std), newDevCommand(build, std),
 		newCompletionCommand(std))
@@ -76,11 +81,8 @@ func init() { cobra.EnableCommandSorting = false }
 // runCommandLine runs one command, reports its error, and returns the exit code.
 func runCommandLine(build Build, args []string, std streams) int {
 	root := newRootCommand(build, std)
-	args, err := normalizeCommandLine(root, args)
-	if err == nil {
-		root.SetArgs(args)
-		err = root.Execute()
-	}
+	root.SetArgs(args)
+	err := root.Execute()
 	if err == nil {
 		return exitOK
 	}

@@ -57,8 +57,11 @@ func formatOverview(root *cobra.Command) string {
 	return b.String()
 }
 
-// formatCommandHelp returns the help of one command.
+// formatCommandHelp returns the help of one command. That of the root is the overview.
 func formatCommandHelp(cmd *cobra.Command) string {
+	if !cmd.HasParent() {
+		return formatOverview(cmd)
+	}
 	return formatCommands(cmd) + "\nExit codes: " + exitCodesHelp + "For configuration variables, see: outbox-relay help variables\n" +
 		"\nExamples:\n" + formatExamples(cmd)
 }
@@ -103,6 +106,7 @@ func formatCommands(commands ...*cobra.Command) string {
 func listFlags(cmd *cobra.Command) []*pflag.Flag {
 	var flags []*pflag.Flag
 	cmd.Flags().SortFlags = false
+	cmd.Flags().AddFlagSet(cmd.Root().PersistentFlags())
 	cmd.Flags().VisitAll(func(flag *pflag.Flag) {
 		if flag.Name != "help" {
 			flags = append(flags, flag)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"runtime"
 	"runtime/debug"
-	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/spf13/cobra"
@@ -15,22 +14,21 @@ import (
 
 func newVersionCommand(build Build, std streams) *cobra.Command {
 	return &cobra.Command{
-		Use:                "version",
-		Short:              "show version, commit and Go version",
-		Example:            "outbox-relay version",
-		DisableFlagParsing: true, // it ignores all arguments but --help
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if slices.ContainsFunc(args, isHelpFlag) {
-				return cmd.Help()
-			}
-			return std.printResult(fmt.Sprintf("outbox-relay %s\ncommit %s\n%s %s/%s\n",
-				build.Version, build.Commit, runtime.Version(), runtime.GOOS, runtime.GOARCH))
+		Use:     "version",
+		Short:   "show version, commit and Go version",
+		Example: "outbox-relay version",
+		RunE: func(*cobra.Command, []string) error {
+			return std.printResult(build.describe())
 		},
 	}
 }
 
 // Build identifies the binary. A field is empty unless the linker set it.
 type Build struct{ Version, Commit string }
+
+func (b Build) describe() string {
+	return fmt.Sprintf("outbox-relay %s\ncommit %s\n%s %s/%s\n", b.Version, b.Commit, runtime.Version(), runtime.GOOS, runtime.GOARCH)
+}
 
 // withDefaults fills the empty fields from Go's record of the checkout that it built.
 func (b Build) withDefaults() Build {

@@ -70,17 +70,11 @@ func isSameFile(path, other string) bool {
 	return err == nil && os.SameFile(first, second)
 }
 
-// maxEnvFile is the size above which a file is taken for the wrong one. maxEnvLine is the limit of the parser.
-const (
-	maxEnvFile = 1 << 20
-	maxEnvLine = 60 << 10
-)
+// maxEnvLine is the limit of the parser.
+const maxEnvLine = 60 << 10
 
 func readEnvFile(path string, variables map[string]string) error {
 	content, err := smallfile.Read(path)
-	if errors.Is(err, smallfile.ErrTooLarge) || len(content) > maxEnvFile {
-		return fmt.Errorf("%s is larger than 1 MiB: pass a file with one NAME=value per line", path)
-	}
 	if err == nil { // Windows writes a byte order mark, and its PowerShell writes UTF-16
 		content, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), content)
 	}

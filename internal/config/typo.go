@@ -1,5 +1,7 @@
 package config
 
+import "github.com/agnivade/levenshtein"
+
 // This file finds what was meant by a misspelt name.
 
 // NearestName returns the name that differs least from what was typed, if it is near enough for a typing error:
@@ -12,32 +14,10 @@ func NearestName(typed string, names []string) string {
 func findWithin(typed string, names []string, maxEdits int) (nearest string) {
 	least := maxEdits + 1
 	for _, name := range names {
-		if edits := countEdits(typed, name); edits < least {
+		if edits := levenshtein.ComputeDistance(typed, name); edits < least {
 			nearest = name
 			least = edits
 		}
 	}
 	return nearest
-}
-
-// countEdits returns the least number of edits that make a into b. An edit inserts, deletes or replaces a byte, or swaps two neighbours.
-func countEdits(a, b string) int {
-	// edits[i][j] is the result for the first i bytes of a and the first j bytes of b.
-	edits := make([][]int, len(a)+1)
-	for i := range edits {
-		edits[i] = make([]int, len(b)+1)
-		for j := range edits[i] {
-			switch {
-			case i == 0 || j == 0:
-				edits[i][j] = i + j
-			case a[i-1] == b[j-1]:
-				edits[i][j] = edits[i-1][j-1]
-			case i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1]:
-				edits[i][j] = 1 + min(edits[i-1][j], edits[i][j-1], edits[i-2][j-2])
-			default:
-				edits[i][j] = 1 + min(edits[i-1][j], edits[i][j-1], edits[i-1][j-1])
-			}
-		}
-	}
-	return edits[len(a)][len(b)]
 }

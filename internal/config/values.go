@@ -14,6 +14,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"outbox-relay/internal/event"
 	"outbox-relay/sink/message"
 )
@@ -143,17 +145,7 @@ func parseBackoff(s string) (time.Duration, error) {
 	return d, err
 }
 
-// units are the units of a size. The longer names come first, since B ends all of them.
-var units = []struct {
-	name  string
-	bytes int64
-}{
-	{"KiB", 1 << 10}, {"MiB", 1 << 20}, {"GiB", 1 << 30}, {"TiB", 1 << 40},
-	{"Ki", 1 << 10}, {"Mi", 1 << 20}, {"Gi", 1 << 30}, {"Ti", 1 << 40},
-	{"KB", 1e3}, {"MB", 1e6}, {"GB", 1e9}, {"TB", 1e12}, {"B", 1},
-}
-
-var bareUnit = regexp.MustCompile(`(?i)^\d+ *[KMGT]$`)
+var bareUnit = regexp.MustCompile(`(?i)^\d+ *[KMGTPE]$`)
 
 // parseSize reads a whole number of bytes, with or without a unit, in any case. KiB and its like are powers
 // of 1024, KB and its like powers of 1000.
@@ -161,18 +153,12 @@ func parseSize(s string) (int64, error) {
 	if bareUnit.MatchString(s) {
 		return 0, fmt.Errorf("is %q, which is in powers of 1024 for Docker and of 1000 for Kubernetes: write %siB or %[2]sB", s, strings.ToUpper(s))
 	}
-	number, unit := s, int64(1)
-	for _, u := range units {
-		if len(s) > len(u.name) && strings.EqualFold(s[len(s)-len(u.name):], u.name) {
-			number, unit = strings.TrimSpace(s[:len(s)-len(u.name)]), u.bytes
-			break
-		}
-	}
-	n, err := strconv.ParseUint(number, 10, 63)
-	if err != nil || int64(n) > math.MaxInt64/unit {
+	n, err := humanize.ParseBytes(s)
+	// The library ignores commas, so it would read 1,5GB as 15 GB. It also rounds 0.5 to 0, which means no limit.
+	if err != nil || n > math.MaxInt64 || strings.ContainsAny(s, ".,") {
 		return 0, fmt.Errorf("is %q: write a size like 64MiB, 1GB or a number of bytes, without a fraction or sign", s)
 	}
-	return int64(n) * unit, nil
+	return int64(n), nil
 }
 
 // parseInflightBytes reads the window's size, which is at least 1 MiB, as in memory.go of package main.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"outbox-relay/internal/ops/facts"
 	"outbox-relay/internal/ops/figure"
 	"outbox-relay/sink/streamview"
@@ -67,6 +69,6 @@ func (s *Status) consumersText(r *report) {
 		if c.LastActivity != nil {
 			activity = "active " + figure.Span(time.Since(*c.LastActivity)) + " ago"
 		}
-		r.line("", "%s: %s pending, %d unacknowledged, %d redelivered, %s", c.Name, figure.Grouped(int64(c.Pending)), c.Unacknowledged, c.Redelivered, activity)
+		r.line("", "%s: %s pending, %d unacknowledged, %d redelivered, %s", c.Name, humanize.Comma(int64(c.Pending)), c.Unacknowledged, c.Redelivered, activity)
 	}
 }

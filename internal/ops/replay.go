@@ -13,6 +13,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/dustin/go-humanize"
+
 	"outbox-relay/internal/base/progress"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
@@ -147,13 +149,13 @@ func (a Admin) tellChosen(ctx context.Context, conn *pgx.Conn, r Replay) (total 
 	}
 	for _, k := range kinds {
 		total += k.Rows
-		fmt.Fprintf(a.Out, "%12s  %s %s\n", figure.Grouped(k.Rows), quote.Line(k.AggregateType), quote.Line(k.EventType))
+		fmt.Fprintf(a.Out, "%12s  %s %s\n", humanize.Comma(k.Rows), quote.Line(k.AggregateType), quote.Line(k.EventType))
 	}
 	label := "in all"
 	if !r.To.IsZero() {
 		label += ", created before " + r.To.UTC().Format(time.RFC3339Nano)
 	}
-	fmt.Fprintf(a.Out, "%12s  %s\n", figure.Grouped(total), label)
+	fmt.Fprintf(a.Out, "%12s  %s\n", humanize.Comma(total), label)
 	if !r.To.IsZero() && a.Table.Mapping().Skew() > 0 {
 		printAdvice(a.Err, "The rows' times have no zone, and were read as UTC. If they are local times, the wrong rows are selected: "+
 			"set OUTBOX_TIME_ZONE for this command.")
@@ -339,13 +341,13 @@ func (r *replaying) tell() {
 // line says how far the replay is, its rate and the time that is left; or what it waits for.
 func (r *replaying) line() string {
 	done := r.published()
-	line := fmt.Sprintf("%s of %s", figure.Grouped(done), figure.Rows(r.total))
+	line := fmt.Sprintf("%s of %s", humanize.Comma(done), figure.Rows(r.total))
 	if why := r.explainWaiting(r.relay); why != "" {
 		return line + "; " + why
 	}
 	if elapsed := time.Since(r.began); done > 0 && elapsed > time.Second {
 		rate := float64(done) / elapsed.Seconds()
-		line += fmt.Sprintf(", %s/s", figure.Grouped(int64(rate)))
+		line += fmt.Sprintf(", %s/s", humanize.Comma(int64(rate)))
 		if left := r.total - done; left > 0 {
 			line += ", " + figure.Span(time.Duration(float64(left)/rate*float64(time.Second))) + " left"
 		}
@@ -370,7 +372,7 @@ var errLost = errors.New("the slot does not exist, or was replaced or advanced, 
 func (r *replaying) interrupted(ctx context.Context, err error) error {
 	if errors.Is(err, errLost) {
 		r.After = r.last
-		return fmt.Errorf("%w: %s of %s are done. To continue once a relay is streaming:\n  %s", err, figure.Grouped(r.done), figure.Rows(r.total), r.command())
+		return fmt.Errorf("%w: %s of %s are done. To continue once a relay is streaming:\n  %s", err, humanize.Comma(r.done), figure.Rows(r.total), r.command())
 	}
 	if ctx.Err() != nil {
 		err = errors.New("stopped")
@@ -379,10 +381,10 @@ func (r *replaying) interrupted(ctx context.Context, err error) error {
 		return err
 	}
 	if r.asked >= r.total {
-		return fmt.Errorf("%w: everything is requested (%s of %s done); the relay publishes the rest later", err, figure.Grouped(r.done), figure.Rows(r.asked))
+		return fmt.Errorf("%w: everything is requested (%s of %s done); the relay publishes the rest later", err, humanize.Comma(r.done), figure.Rows(r.asked))
 	}
 	return fmt.Errorf("%w: %s of %s were requested; the relay publishes those later. To continue:\n  %s",
-		err, figure.Grouped(r.asked), figure.Rows(r.total), r.command())
+		err, humanize.Comma(r.asked), figure.Rows(r.total), r.command())
 }
 
 // command is the command that continues the run: the same selection and name, behind the last id that was

@@ -12,6 +12,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/dustin/go-humanize"
+
 	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/ops/figure"
@@ -57,7 +59,7 @@ func (a Admin) checkRoom(ctx context.Context, stream *streamview.Stream, n int64
 	if unread == 0 {
 		return isConsumed, nil
 	}
-	harm := fmt.Sprintf("publishing %s can push unread messages (about %s) out of stream %s, which discards old messages at its %s", figure.Rows(n), figure.Grouped(int64(unread)), stream.Name, limit)
+	harm := fmt.Sprintf("publishing %s can push unread messages (about %s) out of stream %s, which discards old messages at its %s", figure.Rows(n), humanize.Comma(int64(unread)), stream.Name, limit)
 	if force {
 		printLine(a.Err, "Warning: %s.", harm)
 		return isConsumed, nil

@@ -7,6 +7,8 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/dustin/go-humanize"
+
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/ops/checks"
@@ -135,7 +137,7 @@ func (s *Status) checkpointText(r *report) {
 		r.line("checkpoint", "none")
 		return
 	}
-	r.line("checkpoint", "%s, saved %s ago", figure.Place(c.Stream, figure.Grouped(c.StreamSequence)), seconds(c.AgeSeconds))
+	r.line("checkpoint", "%s, saved %s ago", figure.Place(c.Stream, humanize.Comma(c.StreamSequence)), seconds(c.AgeSeconds))
 	if c.ForeignSeen {
 		r.line("", "messages of other publishers were seen in the stream")
 	}
@@ -155,7 +157,7 @@ func (s *Status) streamText(r *report, outage *problem.Group) {
 		case stream.LastSequence == nil:
 			r.line("stream", checks.NoStreamYet)
 		default:
-			r.line("stream", "%s: last sequence %s, %s, %s", stream.Name, figure.Grouped(int64(*stream.LastSequence)),
+			r.line("stream", "%s: last sequence %s, %s, %s", stream.Name, humanize.Comma(int64(*stream.LastSequence)),
 				figure.Count(int64(*stream.Messages), "message"), figure.Size(int64(*stream.Bytes)))
 		}
 	}
@@ -173,9 +175,9 @@ func (s *Status) rowsText(r *report) {
 		if n == nil {
 			return
 		}
-		text := figure.Grouped(*n)
+		text := humanize.Comma(*n)
 		if !exact {
-			text = hedge + figure.Grouped(figure.Coarse(*n))
+			text = hedge + humanize.Comma(figure.Coarse(*n))
 		}
 		r.line(label, "%-10s%s", what, text)
 		label = ""
@@ -191,10 +193,10 @@ func (s *Status) rowsText(r *report) {
 	}
 	among := ""
 	if rows.PendingInNewest != nil {
-		among = fmt.Sprintf(" (%s pending)", figure.Grouped(*rows.PendingInNewest))
+		among = fmt.Sprintf(" (%s pending)", humanize.Comma(*rows.PendingInNewest))
 	}
 	r.line("", "exact for the newest %s rows%s and for parked ones; of older rows, one page in %s was read",
-		figure.Grouped(rows.CountedNewest), among, figure.Grouped(rows.SampledEachPages))
+		humanize.Comma(rows.CountedNewest), among, humanize.Comma(rows.SampledEachPages))
 }
 
 // batchText shows a backfill that is under way, and the present or the last batch.
@@ -214,7 +216,7 @@ func (s *Status) batchText(r *report) {
 		kind += " " + *b.Run
 	}
 	if b.Done < b.Rows {
-		r.line("batch", "%s: %s of %s done, begun %s ago", kind, figure.Grouped(int64(b.Done)), figure.Rows(int64(b.Rows)), seconds(b.AgeSeconds))
+		r.line("batch", "%s: %s of %s done, begun %s ago", kind, humanize.Comma(int64(b.Done)), figure.Rows(int64(b.Rows)), seconds(b.AgeSeconds))
 		return
 	}
 	// The size of a finished batch would mislead, since a long replay or repair has many batches.

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize"
+
 	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/ops/figure"
@@ -23,7 +25,7 @@ func (r *verifyReport) text() string { return r.describeCounts() + r.describeVer
 func (r *verifyReport) describeCounts() string {
 	var b strings.Builder
 	printLine(&b, "Compared %s with %s of stream %s.", figure.Rows(r.Rows), figure.Count(r.Messages, "message"), r.Stream)
-	printLine(&b, "%12s  matched", figure.Grouped(r.Matched))
+	printLine(&b, "%12s  matched", humanize.Comma(r.Matched))
 	printFinding(&b, "missing", "at", r.Missing)
 	printFinding(&b, "twice", "at", r.Twice)
 	printFinding(&b, "different", "at", r.Different)
@@ -34,7 +36,7 @@ func (r *verifyReport) describeCounts() string {
 	heading := "Not judged:\n"
 	for _, doubt := range slices.Sorted(maps.Keys(r.NotJudged)) {
 		if n := r.NotJudged[doubt]; n > 0 {
-			fmt.Fprintf(&b, "%s%12s  %s\n", heading, figure.Grouped(n), verify.Explanations[doubt])
+			fmt.Fprintf(&b, "%s%12s  %s\n", heading, humanize.Comma(n), verify.Explanations[doubt])
 			heading = ""
 		}
 	}
@@ -50,13 +52,13 @@ func (r *verifyReport) describeVerdict() string {
 	if findings := (*verify.Report)(r).Findings(); findings == 0 {
 		printLine(&b, "No findings. %s", r.describeJudged())
 	} else {
-		printLine(&b, "Findings: %s. %s", figure.Grouped(findings), r.describeJudged())
+		printLine(&b, "Findings: %s. %s", humanize.Comma(findings), r.describeJudged())
 	}
 	return invocation.AddEnvFiles(b.String())
 }
 
 func (r *verifyReport) describeJudged() string {
-	return fmt.Sprintf("Judged %s of %s.", figure.Grouped(r.Judged), figure.Rows(r.Rows))
+	return fmt.Sprintf("Judged %s of %s.", humanize.Comma(r.Judged), figure.Rows(r.Rows))
 }
 
 // printAdvice names the command that ends each finding about lost events.
@@ -65,7 +67,7 @@ func (r *verifyReport) printAdvice(b *strings.Builder) {
 	switch {
 	case r.Missing.Count > r.Gone:
 		hang(b, "", "", fmt.Sprintf("Rows that seem missing: %s. Messages that are gone: %s. Somebody else may have marked these rows, so --repair alone sends nothing.",
-			figure.Grouped(r.Missing.Count), figure.Grouped(r.Gone)))
+			humanize.Comma(r.Missing.Count), humanize.Comma(r.Gone)))
 		hang(b, "", "", "If NATS has crashed since the relay last ran, first start the relay: it sends recent lost events again.")
 		if unjudged == 0 {
 			hang(b, "", "", "If consumers lack them, run `outbox-relay verify --repair --all` as the table's owner, or give a range with --from.")
@@ -86,7 +88,7 @@ func (r *verifyReport) printAdvice(b *strings.Builder) {
 }
 
 func printFinding(b *strings.Builder, name, place string, f verify.Finding) {
-	printLine(b, "%12s  %s", figure.Grouped(f.Count), name)
+	printLine(b, "%12s  %s", humanize.Comma(f.Count), name)
 	for _, e := range f.Events[:min(len(f.Events), listedExamples)] {
 		var words []string
 		if e.ID != "" {
@@ -98,6 +100,6 @@ func printFinding(b *strings.Builder, name, place string, f verify.Finding) {
 		printLine(b, "%16s%s", "", strings.Join(words, " "))
 	}
 	if f.Count > listedExamples {
-		printLine(b, "%16sand %s more; --json lists %s", "", figure.Grouped(f.Count-listedExamples), figure.Grouped(int64(len(f.Events))))
+		printLine(b, "%16sand %s more; --json lists %s", "", humanize.Comma(f.Count-listedExamples), humanize.Comma(int64(len(f.Events))))
 	}
 }

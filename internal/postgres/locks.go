@@ -16,6 +16,7 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
+	"outbox-relay/internal/base/backoff"
 	"outbox-relay/internal/base/wait"
 )
 
@@ -35,11 +36,8 @@ const (
 	NoLockLimit time.Duration = math.MaxInt64
 )
 
-// The pause between two attempts doubles from the first to the last, since Postgres logs each attempt that fails.
-const (
-	firstLockPause = 10 * time.Millisecond
-	lastLockPause  = time.Second
-)
+// lockBackoff has the pauses between attempts. They grow, since Postgres logs each attempt that fails.
+var lockBackoff = backoff.Doubling{First: 10 * time.Millisecond, Max: time.Second}
 
 // IsLockConflict reports whether a statement failed because another transaction holds a lock.
 func IsLockConflict(err error) bool {
@@ -50,13 +48,13 @@ func IsLockConflict(err error) bool {
 // An attempt that fails must release its locks, and be safe to repeat. An observer of ctx gets each conflict that is retried.
 func RetryLocked(ctx context.Context, limit time.Duration, attempt func() error) error {
 	began := time.Now()
-	for pause := firstLockPause; ; pause = min(2*pause, lastLockPause) {
+	for retry := 0; ; retry++ {
 		err := attempt()
 		if !IsLockConflict(err) || time.Since(began) >= limit {
 			return err
 		}
 		wait.ReportFailure(ctx, err)
-		if err := wait.For(ctx, pause); err != nil {
+		if err := wait.For(ctx, lockBackoff.Delay(retry)); err != nil {
 			return err
 		}
 	}

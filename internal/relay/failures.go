@@ -7,11 +7,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/internal/base/backoff"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/relay/errclass"
@@ -136,9 +136,9 @@ func retryDelay(err error, attempt int) time.Duration {
 	if errors.Is(err, replication.ErrSlotInUse) {
 		return standbyPause
 	}
-	longest := sink.Backoff(attempt)
+	longest := sink.Backoff.Delay(attempt)
 	if errclass.Of(err).Is(errclass.PrimaryAway) || postgres.IsLockConflict(err) {
 		longest = min(longest, time.Second)
 	}
-	return time.Duration(float64(longest) * (0.5 + rand.Float64()/2))
+	return backoff.Jitter(longest)
 }

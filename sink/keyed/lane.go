@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"outbox-relay/internal/base/backoff"
 	"outbox-relay/sink/route"
 )
 
@@ -160,7 +161,7 @@ func (l *lane) resetBackoff() {
 }
 
 func (l *lane) pause(now time.Time) {
-	l.due = now.Add(min(RetryPause<<min(l.rounds, 8), maxRetryPause))
+	l.due = now.Add(backoff.Doubling{First: RetryPause, Max: maxRetryPause}.Delay(l.rounds))
 }
 
 // giveTurn chooses which of the lane's waiting events is sent next, to test whether publishing works. The candidates are sorted

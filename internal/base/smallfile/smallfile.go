@@ -13,7 +13,7 @@ import (
 const Limit = 4 << 20
 
 // ErrTooLarge is the error for a file above Limit.
-var ErrTooLarge = errors.New("it is larger than 4 MiB, the limit for secrets and certificates: check the path")
+var ErrTooLarge = errors.New("it is larger than 4 MiB, the limit for variables, secrets and certificates: check the path")
 
 // Read is os.ReadFile up to Limit.
 func Read(path string) ([]byte, error) {

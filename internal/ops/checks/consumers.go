@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/dustin/go-humanize"
+
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/ops/facts"
@@ -70,7 +72,7 @@ func describeStuck(c streamview.Consumer, name string) *fault.Error {
 		state = "which it doesn't acknowledge"
 	}
 	f.What = fmt.Sprintf("consumer %s is stuck at %s since %s, %s; its backlog is %s",
-		name, message, figure.Time(c.Stuck.Since), state, figure.Grouped(int64(c.Pending)+int64(c.Unacknowledged)))
+		name, message, figure.Time(c.Stuck.Since), state, humanize.Comma(int64(c.Pending)+int64(c.Unacknowledged)))
 	if c.Stuck.MaxAge > 0 {
 		addExpiry(f, c)
 	}
@@ -107,7 +109,7 @@ func describeOverrun(c streamview.Consumer, name string) *fault.Error {
 	}
 	return &fault.Error{
 		What: fmt.Sprintf("consumer %s may lose events: the stream's %s removes old messages, and the consumer still needs message %d; its backlog is %s",
-			name, limitWords[c.Overrun.Limit].name, c.Overrun.Sequence, figure.Grouped(int64(c.Pending)+int64(c.Unacknowledged))),
+			name, limitWords[c.Overrun.Limit].name, c.Overrun.Sequence, humanize.Comma(int64(c.Pending)+int64(c.Unacknowledged))),
 		Remedy: problem.ConsumerOverrun.Remedy + ". " + adviseOnLimit(c.Stream, c.Overrun.Limit)}
 }
 

@@ -8,6 +8,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/dustin/go-humanize"
+
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/ops/facts"
@@ -62,7 +64,7 @@ func describeLimits(c jetstream.StreamConfig) string {
 	var all []string
 	add := func(unit string, n int64) {
 		if n > 0 {
-			all = append(all, fmt.Sprintf("at most %s %s", figure.Grouped(n), unit))
+			all = append(all, fmt.Sprintf("at most %s %s", humanize.Comma(n), unit))
 		}
 	}
 	add("messages", c.MaxMsgs)

@@ -3,25 +3,12 @@ package figure
 
 import (
 	"fmt"
-	"strconv"
-	"strings"
 	"time"
+
+	"github.com/dustin/go-humanize"
 
 	"outbox-relay/sink/route"
 )
-
-// Grouped writes a number with commas: 1,234,567.
-func Grouped(n int64) string {
-	text := strconv.FormatInt(n, 10)
-	var b strings.Builder
-	for i, digit := range text {
-		if i > 0 && (len(text)-i)%3 == 0 && text[i-1] != '-' {
-			b.WriteByte(',')
-		}
-		b.WriteRune(digit)
-	}
-	return b.String()
-}
 
 // Coarse rounds a positive number to its first three digits: an estimate is no more exact.
 func Coarse(n int64) int64 {
@@ -37,7 +24,7 @@ func Count(n int64, noun string) string {
 	if n == 1 {
 		return "1 " + noun
 	}
-	return Grouped(n) + " " + noun + "s"
+	return humanize.Comma(n) + " " + noun + "s"
 }
 
 // Rows writes "1 row", "2 rows".
@@ -52,18 +39,7 @@ func RowsAre(n int64) string {
 }
 
 // Size writes a number of bytes in units of 1024: 1.5 MiB.
-func Size(n int64) string {
-	units := []string{"B", "KiB", "MiB", "GiB", "TiB"}
-	value, unit := float64(n), 0
-	for value >= 1024 && unit < len(units)-1 {
-		value /= 1024
-		unit++
-	}
-	if unit == 0 {
-		return fmt.Sprintf("%d B", n)
-	}
-	return fmt.Sprintf("%.1f %s", value, units[unit])
-}
+func Size(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }
 
 // Span writes a duration by its two largest units, and less exactly the longer it is. A negative one, which
 // clocks that differ can give, is 0.

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"outbox-relay/internal/base/backoff"
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/problem"
@@ -190,7 +191,7 @@ func (h *Housekeeper) pauseAfter(ctx context.Context, failed *int, name string, 
 		h.report.Board.Raise(problem.HousekeepingPaused, name, "chore", name, "error", errclass.WithGrantHint(err))
 	}
 	*failed++
-	return min(time.Minute, time.Second<<min(*failed-1, 6))
+	return backoff.Doubling{First: time.Second, Max: time.Minute}.Delay(*failed - 1)
 }
 
 // connect opens the housekeeper's connection, if it isn't open already.

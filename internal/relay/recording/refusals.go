@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/base/backoff"
 )
 
 // The rows belong to the application, and so do its constraints, triggers and foreign keys. Any of them can
@@ -60,7 +61,7 @@ func (f *refusals) noteRefused(name string, n int, now time.Time) (keep bool) {
 	f.limit = leastBatch
 	if table.inARow++; table.inARow > 2 {
 		f.limit = 0 // the other tables are as fast as before
-		table.until = now.Add(min(time.Second<<min(table.inARow-3, 8), maxHolding))
+		table.until = now.Add(backoff.Doubling{First: time.Second, Max: maxHolding}.Delay(table.inARow - 3))
 	}
 	return true
 }
