@@ -182,6 +182,8 @@ type lastSession struct {
 	Settings settings `json:"variables"`
 	// BackfillOnly has the OIDs of the tables to which its backfill was limited, or is nil.
 	BackfillOnly []uint32 `json:"backfill_only,omitempty"`
+	// Source is its OUTBOX_SOURCE. Releases up to 1.2.0 record none.
+	Source string `json:"source,omitempty"`
 }
 
 // findChange returns no change if there is no record.

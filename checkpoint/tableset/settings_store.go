@@ -58,6 +58,8 @@ type Earlier struct {
 	Digest string
 	// Change compares them with the configured ones.
 	Change Change
+	// Source is the last relay's OUTBOX_SOURCE, or empty if that is unknown.
+	Source string
 }
 
 // HasKeptRows reports whether one of the Formers had OUTBOX_AFTER_PUBLISH=keep.
@@ -76,6 +78,7 @@ func (r record) describeEarlier(configured outbox.Table) Earlier {
 	}
 	if last := r.history.Last; last != nil {
 		earlier.Digest = last.Settings.States.digest()
+		earlier.Source = last.Source
 	}
 	return earlier
 }
@@ -117,14 +120,14 @@ func (s *Set) UnfinishedBackfill() []uint32 {
 	return nil
 }
 
-// RecordSettings records the session's settings, the tables to which its backfill is limited, and the former settings whose rows
-// may still look pending. Call it after Begin, and before the checkpoint's phase changes.
+// RecordSettings records the session's settings and source, the tables to which its backfill is limited, and the former settings
+// whose rows may still look pending. Call it after Begin, and before the checkpoint's phase changes.
 //
 // An interim session keeps the recorded settings, since their messages are still unrecorded.
-func (s *Set) RecordSettings(ctx context.Context, backfillOnly []uint32, formers []Former) error {
+func (s *Set) RecordSettings(ctx context.Context, source string, backfillOnly []uint32, formers []Former) error {
 	was := s.recorded.history
 	today := settingsOf(s.first)
-	next := history{Last: &lastSession{Settings: today}, Formers: formers, Consent: was.Consent}
+	next := history{Last: &lastSession{Settings: today, Source: source}, Formers: formers, Consent: was.Consent}
 	switch {
 	case s.Interim && was.Last == nil:
 		return nil

@@ -72,21 +72,13 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 	}
 	cfg, err := readEnvironment(false)
 	var file, report strings.Builder
-	var misread []string
 	for _, s := range addGivenVariables(proposal.Settings, cfg.Ignored) {
 		value, err := quote.EnvValue(s.Value)
 		if err != nil {
 			return fmt.Errorf("%s: %w", s.Variable, err)
 		}
-		if value != s.Value && config.KeepsQuotes(s.Variable, value) {
-			misread = append(misread, s.Variable)
-		}
 		fmt.Fprintf(&file, "%s=%s\n", s.Variable, value)
 		fmt.Fprintf(&report, "%s=%s\n    %s\n", s.Variable, value, quote.Line(s.Reason))
-	}
-	if len(misread) > 0 {
-		proposal.Warnings = append(proposal.Warnings, "`docker run --env-file` and `kubectl create configmap --from-env-file` would keep the quotes in "+
-			strings.Join(misread, ", ")+" as part of the value. In a container, "+config.MountRemedy)
 	}
 	if len(cfg.Ignored) > 0 {
 		fmt.Fprintf(&report, "\nLeft out, since OUTBOX_STREAM_MODE=any ignores them: %s\n", strings.Join(cfg.Ignored, ", "))

@@ -125,8 +125,8 @@ func previewRows(ctx context.Context, conn *pgx.Conn, table outbox.Table, messag
 	return previews, err
 }
 
-func previewEvent(message message.Config, e *event.Event) string {
-	text, rejection := message.Preview(message, e)
+func previewEvent(form message.Config, e *event.Event) string {
+	text, rejection := message.Preview(form, e)
 	if rejection != nil {
 		return "It would be parked: " + rejection.Error()
 	}

@@ -87,6 +87,9 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	if err := checkTableIsIntended(ctx, conn, cfg); err != nil {
 		return err
 	}
+	if err := cfg.Relay.Table.CheckQuotedPublication(ctx, conn); err != nil {
+		return err
+	}
 	tables, err := cfg.Relay.Table.ToMigrate(ctx, conn)
 	if err != nil {
 		return err

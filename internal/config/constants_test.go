@@ -82,6 +82,4 @@ func TestQuotesOfConstantsInEnvFile(t *testing.T) {
 			t.Errorf("%s gives %q and the error %v", text, read[variable], err)
 		}
 	}
-	t.Setenv(variable, written) // as docker run passes it on
-	equal(t, "variables in quotes", Quoted(), []string{variable})
 }

@@ -3,60 +3,41 @@ package config
 // This file handles the quotes that `docker run --env-file` and `kubectl create configmap --from-env-file` leave in a value.
 
 import (
-	"errors"
 	"os"
 	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/hashicorp/go-envparse"
 )
 
-// MountRemedy is for a value that is valid both with and without its quotes.
-const MountRemedy = "mount the env file, and set " + EnvFileVariable + " to its path"
+var (
+	// secretVariable matches the variables that keep their quotes, since any text can be a password or token.
+	secretVariable = regexp.MustCompile(`_(PASSWORD|TOKEN)$`)
+	// sqlVariable matches the variables that hold one name of SQL, and sqlListVariable those that can hold several.
+	sqlVariable     = regexp.MustCompile(`_COLUMN_|_SCHEMA$`)
+	sqlListVariable = regexp.MustCompile(`_TABLE$|_COLUMNS$`)
+)
 
-// RemoveRefusedQuotes unquotes each variable of the environment that is invalid while it is quoted. A value that is valid
-// with its quotes, such as a password, keeps them.
-func RemoveRefusedQuotes() {
-	enclosed := map[string]string{}
+// givenWithQuotes has the values that RemoveQuotes has changed, as they were given, by variable.
+var givenWithQuotes map[string]string
+
+// RemoveQuotes removes one pair of enclosing quotes from each variable of the environment. Call it once, before LoadEnvFiles,
+// which removes the quotes of its own values.
+func RemoveQuotes() {
+	givenWithQuotes = map[string]string{}
 	for _, v := range Variables() {
-		if inner, isEnclosed := Unquote(os.Getenv(v.Name)); isEnclosed {
-			enclosed[v.Name] = inner
+		given := strings.TrimSpace(os.Getenv(v.Name))
+		inner, isEnclosed := unquote(given)
+		if isEnclosed && !secretVariable.MatchString(v.Name) && !isQuotedSQLName(v.Name, given) {
+			givenWithQuotes[v.Name] = given
+			_ = os.Setenv(v.Name, inner) // the name is valid
 		}
-	}
-	// One wrong value can cause faults of later variables, so each round corrects only the first.
-	for len(enclosed) > 0 {
-		refused := listRefusedVariables()
-		i := slices.IndexFunc(refused, func(name string) bool {
-			_, isEnclosed := enclosed[name]
-			return isEnclosed
-		})
-		if i < 0 {
-			return
-		}
-		_ = os.Setenv(refused[i], enclosed[refused[i]]) // the name is valid
-		delete(enclosed, refused[i])
 	}
 }
 
-// listRefusedVariables returns the variable of each fault that Load finds, in the order of the faults.
-func listRefusedVariables() (names []string) {
-	var found faults
-	if _, err := readEnvironment(&found, true); err != nil {
-		return nil
-	}
-	for _, err := range found {
-		if f, isFault := errors.AsType[*Fault](err); isFault {
-			names = append(names, f.Variable)
-		}
-	}
-	return names
-}
-
-// Unquote returns the text that an env file means by a value within one pair of single or double quotes. isEnclosed is false for any
+// unquote returns the text that an env file means by a value within one pair of single or double quotes. isEnclosed is false for any
 // other value.
-func Unquote(value string) (inner string, isEnclosed bool) {
-	value = strings.TrimSpace(value)
+func unquote(value string) (inner string, isEnclosed bool) {
 	if value == "" || value[0] == '`' || quotedValue.FindString(value) != value {
 		return "", false
 	}
@@ -64,32 +45,28 @@ func Unquote(value string) (inner string, isEnclosed bool) {
 	return parsed["VALUE"], err == nil
 }
 
-// KeepsQuotes reports whether the quoted value is valid as it is, so that RemoveRefusedQuotes would leave its quotes.
-// The variable must be set in the environment.
-func KeepsQuotes(variable, quoted string) bool {
-	value := os.Getenv(variable)
-	defer func() { _ = os.Setenv(variable, value) }() // the name is valid
-	_ = os.Setenv(variable, quoted)
-	return !slices.Contains(listRefusedVariables(), variable)
+// isQuotedSQLName reports whether the quotes around a value are SQL's, as in "EventType". Around a list or a qualified name,
+// they are an env file's.
+func isQuotedSQLName(variable, value string) bool {
+	if value[0] != '"' || value == `""` || strings.Contains(value, `\"`) {
+		return false
+	}
+	return sqlVariable.MatchString(variable) || sqlListVariable.MatchString(variable) && !strings.ContainsAny(value, ".,:")
 }
 
-// sqlNames matches the variables in which double quotes are SQL's.
-var sqlNames = regexp.MustCompile(`_TABLE$|_COLUMN|_SCHEMA$`)
-
-// quotedConstants matches a list that has a constant within its first double quotes.
-var quotedConstants = regexp.MustCompile(`^"(?:[^"]|\\")*':`)
-
-// quotedQualifiedName matches a schema and a table within one pair of double quotes, which SQL takes for one name with a dot.
-var quotedQualifiedName = regexp.MustCompile(`^"[^"]+\.[^"]+"$`)
-
-// Quoted returns the variables whose values are enclosed in quotes, and were accepted that way.
-func Quoted() (names []string) {
+// ListQuotedSecrets returns the variables of passwords and tokens whose values are enclosed in quotes.
+func ListQuotedSecrets() (names []string) {
 	for _, v := range Variables() {
-		value := strings.TrimSpace(os.Getenv(v.Name))
-		isSQLName := sqlNames.MatchString(v.Name) && !quotedConstants.MatchString(value) && !quotedQualifiedName.MatchString(value)
-		if len(value) >= 2 && value[0] == value[len(value)-1] && (value[0] == '\'' || value[0] == '"' && !isSQLName) {
+		_, isEnclosed := unquote(strings.TrimSpace(os.Getenv(v.Name)))
+		if isEnclosed && secretVariable.MatchString(v.Name) {
 			names = append(names, v.Name)
 		}
 	}
 	return names
+}
+
+// findQuotedSource returns OUTBOX_SOURCE as it was given, if it has lost quotes with which it would be valid, too.
+func (e *environment) findQuotedSource() string {
+	source, _ := parseSource(givenWithQuotes[e.Source.name])
+	return string(source)
 }

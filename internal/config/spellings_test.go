@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -93,15 +92,6 @@ func TestAmbiguousFormsAreNamed(t *testing.T) {
 	}
 }
 
-func TestQuotedValues(t *testing.T) {
-	t.Setenv("OUTBOX_TABLE", `"Outbox"`)
-	t.Setenv("OUTBOX_COLUMN_ID", `'"Id"'`)
-	t.Setenv("OUTBOX_STREAM", `"EVENTS"`)
-	if got := Quoted(); !slices.Equal(got, []string{"OUTBOX_COLUMN_ID", "OUTBOX_STREAM"}) {
-		t.Errorf("got %v", got)
-	}
-}
-
 func TestEnvFilesReadTheSame(t *testing.T) {
 	const plain = "OUTBOX_TABLE=app.\"Outbox\"\nOUTBOX_NATS_TOKEN=a#b$HOME\nOUTBOX_SLOT=file\n"
 	utf16, err := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(plain)
@@ -162,15 +152,6 @@ func TestCalendarUnitsAreRefusedWithDays(t *testing.T) {
 	for text, want := range map[string]string{"1y": "365d", "6 months": "180d"} {
 		if _, err := parseDuration(text); err == nil || !strings.HasSuffix(err.Error(), want) {
 			t.Errorf("%s: %v", text, err)
-		}
-	}
-}
-
-func TestDoubleQuotesAroundSchemaAndTableAreReported(t *testing.T) {
-	for value, isReported := range map[string]bool{`"outbox.events"`: true, `"outbox"."events"`: false, `"Events"`: false} {
-		t.Setenv("OUTBOX_TABLE", value)
-		if got := Quoted(); slices.Contains(got, "OUTBOX_TABLE") != isReported {
-			t.Errorf("for %s, Quoted returns %v", value, got)
 		}
 	}
 }

@@ -129,6 +129,24 @@ func (t Table) PublicationFaults(ctx context.Context, conn *pgx.Conn) (Publicati
 	return faults[0], nil
 }
 
+// CheckQuotedPublication returns an error if the publication exists only with quotes in its name, which came from an env file.
+// A second publication wouldn't cover the WAL that the slot still holds.
+func (t Table) CheckQuotedPublication(ctx context.Context, conn *pgx.Conn) error {
+	var name string
+	err := conn.QueryRow(ctx, `select pubname from pg_catalog.pg_publication
+		where pg_catalog.btrim(pubname::text, $2) = $1 order by pubname::text = $1 desc limit 1`, t.Publication, `"'`).Scan(&name)
+	if errors.Is(err, pgx.ErrNoRows) || name == t.Publication {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("read publication %s: %w", t.Publication, err)
+	}
+	return &fault.Error{
+		What:   fmt.Sprintf("publication %s doesn't exist, but %s does, whose name includes the quotes", t.Publication, name),
+		Remedy: fault.KeepQuotesRemedy("OUTBOX_PUBLICATION", name),
+	}
+}
+
 // publicationFaults returns what is wrong for each table, or only for the first if the publication doesn't exist.
 func publicationFaults(ctx context.Context, conn *pgx.Conn, tables []Table) (faults []PublicationFaults, err error) {
 	facts, err := readPublication(ctx, conn, tables)
@@ -136,6 +154,9 @@ func publicationFaults(ctx context.Context, conn *pgx.Conn, tables []Table) (fau
 	case err != nil:
 		return nil, fmt.Errorf("read publication %s: %w", tables[0].Publication, err)
 	case len(facts) == 0:
+		if err := tables[0].CheckQuotedPublication(ctx, conn); err != nil {
+			return nil, err
+		}
 		return []PublicationFaults{{Table: tables[0].migrateFault("does not exist", "create it with `outbox-relay migrate` as the table's owner")}}, nil
 	}
 	for i, t := range tables {

@@ -3,6 +3,7 @@ package recovery
 import (
 	"cmp"
 	"fmt"
+	"strings"
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/sink/route"
@@ -41,6 +42,12 @@ func (f Facts) checkTimeline() error {
 func (f Facts) checkStreamName() error {
 	if !f.isStreamRenamed() {
 		return nil
+	}
+	if strings.Trim(f.Checkpoint.Stream, `"'`) == f.Outbox.Stream {
+		return &fault.Error{
+			What:   fmt.Sprintf("the checkpoint belongs to stream %s, whose name includes the quotes, and OUTBOX_STREAM is %s", f.Checkpoint.Stream, f.Outbox.Stream),
+			Remedy: fault.KeepQuotesRemedy("OUTBOX_STREAM", f.Checkpoint.Stream),
+		}
 	}
 	return &fault.Error{What: fmt.Sprintf("the checkpoint belongs to stream %s and OUTBOX_STREAM is %s: one slot has one stream", f.Checkpoint.Stream, f.Outbox.Stream),
 		Remedy: "correct OUTBOX_STREAM; or choose another OUTBOX_SLOT for another stream; or, if the stream was renamed or copied, run `outbox-relay adopt`"}

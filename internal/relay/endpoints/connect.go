@@ -34,6 +34,15 @@ type Config struct {
 	PublishPending bool
 	// Backends gets each connection that is opened with this configuration. It may be nil.
 	Backends *Backends
+	Source   Source
+}
+
+// Source is the value of OUTBOX_SOURCE.
+type Source struct {
+	// Template is the value in use.
+	Template string
+	// Quoted is the value as it was given, if it had enclosing quotes that can also be part of a source. Otherwise it is empty.
+	Quoted string
 }
 
 // connConfig returns how to connect to Postgres. It asks for the URL again each time, since a password can be

@@ -42,6 +42,9 @@ func prepare(ctx context.Context, e *endpoints.Conns, past *Past, backfillAll bo
 			return preparation{}, err
 		}
 	}
+	if err := checkQuotedSource(e, facts.Checkpoint); err != nil {
+		return preparation{}, err
+	}
 	if p.hasWaived, err = past.waiveIfCleared(e, checkFormerRowsEarly(ctx, e, plan)); err != nil {
 		return preparation{}, err
 	}

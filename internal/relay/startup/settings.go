@@ -33,6 +33,22 @@ func checkFormerRowsEarly(ctx context.Context, e *endpoints.Conns, plan recovery
 	return checkBackfill(ctx, e, nil)
 }
 
+// checkQuotedSource refuses to drop quotes that earlier events may have in their source. Inboxes would take a repeated event
+// for a new one.
+func checkQuotedSource(e *endpoints.Conns, cp *record.Checkpoint) error {
+	quoted := e.Config.Source.Quoted
+	hasRunBefore := cp != nil && cp.Phase != record.Creating
+	last := e.DB.Tables.Earlier().Source
+	mayHaveKeptQuotes := last == "" || last == quoted
+	if quoted == "" || !hasRunBefore || !mayHaveKeptQuotes {
+		return nil
+	}
+	return &fault.Error{
+		What:   "OUTBOX_SOURCE is " + quoted + ": the relay removes these quotes, but earlier events may have them in their ce-source",
+		Remedy: "to keep that source, " + fault.KeepQuotesRemedy("OUTBOX_SOURCE", quoted) + "; or, if no event has the quotes, remove them",
+	}
+}
+
 // checkSweep is the check for OUTBOX_FOLLOW=rows.
 func checkSweep(ctx context.Context, e *endpoints.Conns) error {
 	tables := e.DB.Tables
@@ -77,7 +93,7 @@ func recordSettings(ctx context.Context, e *endpoints.Conns, d decision) error {
 		e.Report.Log.Warn("the settings have changed: published rows that wait for their deletion are deleted even if they were updated", "rows", rows,
 			"remedy", "none needed: with OUTBOX_FOLLOW=inserts, an update is no event")
 	}
-	return tables.RecordSettings(ctx, d.backlog.only, formers)
+	return tables.RecordSettings(ctx, e.Config.Source.Template, d.backlog.only, formers)
 }
 
 // warnOfFormerRows tells the operator of rows that only a backfill would publish. A search that fails or takes long stops nothing.

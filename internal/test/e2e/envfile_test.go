@@ -17,14 +17,13 @@ func TestEveryCommandReadsAnEnvFile(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	path := filepath.Join(t.TempDir(), "outbox.env")
-	content := `OUTBOX_STREAM='"EVENTS"'` + "\n"
+	content := `OUTBOX_STREAM="EVENTS"` + "\n"
 	for name, value := range b.with("NATS_USER=", "NATS_PASSWORD=") {
 		content += name + "=" + value + "\n"
 	}
 	b.must(os.WriteFile(path, []byte(content), 0o600))
 	r := testenv.StartRelay(t, nil, "--env-file", path)
 	r.WaitLog("msg=streaming")
-	requireWords(t, r.Logs(), "includes its quotes", "variable=OUTBOX_STREAM")
 	for _, args := range [][]string{{"wait", "--env-file", path}, {"--env-file=" + path, "status", "--json"}, {"version", "--env-file", path}} {
 		requireEnd(t, testenv.StartRelay(t, nil, args...), 0)
 	}

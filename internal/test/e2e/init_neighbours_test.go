@@ -89,17 +89,13 @@ func TestInitFileWorksWithItsQuotes(t *testing.T) {
 	requireWords(t, report, "The price: it reads each row back")
 	b.readVerbatim(file)
 	b.runToEnd(0, "migrate")
-	r := b.startCommand()
+	b.startCommand()
 	if subject := b.requireStream([]string{"1"})[0].Subject; subject != "events.order.placed" {
 		t.Errorf("the subject is %s", subject)
 	}
-	if said := report + r.Logs(); strings.Contains(said, "OUTBOX_ENV_FILE to its path") {
-		t.Errorf("there is a warning about quotes:\n%s", said)
-	}
 }
 
-// A status can have quotes, so the relay can't tell whether they are the file's.
-func TestInitWarnsOfAValueThatContainersMisread(t *testing.T) {
+func TestInitQuotesAStatusWithASpace(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
@@ -107,7 +103,7 @@ func TestInitWarnsOfAValueThatContainersMisread(t *testing.T) {
 	b.exec(`create type state as enum ('to do', 'sent', 'on_hold');
 		create table outbox (id serial primary key, event_type text not null, payload jsonb not null, status state not null default 'to do')`)
 	file, report := b.proposeVariables("OUTBOX_SLOT=" + b.slot())
-	requireWords(t, report, "would keep the quotes in OUTBOX_STATUS_PENDING as", "set OUTBOX_ENV_FILE", "can also be on_hold, which no row has yet")
+	requireWords(t, report, "OUTBOX_STATUS_PENDING='to do'", "can also be on_hold, which no row has yet")
 
 	path := t.TempDir() + "/outbox.env"
 	b.must(os.WriteFile(path, []byte(file), 0o600))
