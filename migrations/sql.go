@@ -93,7 +93,7 @@ func quoteName(parts ...string) string {
 	return strings.Join(quoted, ".")
 }
 
-// quoteLiteral is postgres.Literal for such SQL.
+// quoteLiteral is quote.Literal for such SQL.
 func quoteLiteral(text string) string {
 	return escapeSyntax("'"+strings.ReplaceAll(text, "'", "''")+"'", "E", `\x%02X`)
 }

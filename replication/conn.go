@@ -70,9 +70,9 @@ func Connect(ctx context.Context, config *pgconn.Config, dial pgconn.DialFunc) (
 		config.RuntimeParams[name] = value
 	}
 	maps.Copy(config.RuntimeParams, postgres.OutputSettings())
-	config.DialFunc, config.ConnectTimeout = paced(dial), cmp.Or(config.ConnectTimeout, ConnectTimeout)
+	config.DialFunc, config.ConnectTimeout = paced(dial), cmp.Or(config.ConnectTimeout, postgres.ConnectTimeout)
 	config.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
-		ctx, cancel := context.WithTimeout(ctx, max(config.ConnectTimeout, ConnectTimeout))
+		ctx, cancel := context.WithTimeout(ctx, max(config.ConnectTimeout, postgres.ConnectTimeout))
 		defer cancel()
 		if err := postgres.PrepareSession(ctx, conn, config.RuntimeParams); err != nil {
 			return err
@@ -93,10 +93,6 @@ func Connect(ctx context.Context, config *pgconn.Config, dial pgconn.DialFunc) (
 
 // SetCharset gives the database's encoding as the decoder has it. If that has a table, text comes unconverted. Call it before Start.
 func (c *Conn) SetCharset(text charset.Charset) { c.charset = text }
-
-// ConnectTimeout bounds connecting to one host if the URL doesn't. Without it, a server that accepts and
-// then says nothing would keep the relay from the next host.
-const ConnectTimeout = postgres.ConnectTimeout
 
 // Dial dials a connection that notices within about ten seconds that the other side is gone. If nothing is
 // sent, keepalives notice it. While something is under way, the system sends no keepalives; then the limit

@@ -14,9 +14,6 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
-// TableName is the record's table, in the schema of the checkpoints.
-const TableName = postgres.SkippedTable
-
 // Reason says why something was skipped. The values are stored, and are labels of a metric.
 type Reason string
 
@@ -68,7 +65,7 @@ func (t Total) Describe(table, slot string) *fault.Error {
 		explanation.subject = "events for the reason " + string(t.Reason)
 		explanation.remedy = "see the relay's log"
 	}
-	sql := fmt.Sprintf("DELETE FROM %s WHERE slot = %s AND reason = %s", table, postgres.Literal(slot), postgres.Literal(string(t.Reason)))
+	sql := fmt.Sprintf("DELETE FROM %s WHERE slot = %s AND reason = %s", table, quote.Literal(slot), quote.Literal(string(t.Reason)))
 	if t.Reason == Signature { // a record with both can be the only copy of an event
 		sql += " AND (id IS NULL OR body IS NULL)"
 	}

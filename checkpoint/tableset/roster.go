@@ -74,11 +74,6 @@ func (r Roster) decodedNames() map[uint32]Name {
 	return names
 }
 
-// hasWorkLeft reports whether events would stay unpublished if the roster were forgotten.
-func (r Roster) hasWorkLeft() bool {
-	return slices.ContainsFunc(r.OIDs(), func(oid uint32) bool { return r[oid].BacklogDue || r[oid].LeavesAt != 0 })
-}
-
 // nextRoster returns the roster that follows the recorded one. wasOurs says which of the recorded names match
 // OUTBOX_TABLE: a table that was taken out of that variable leaves at once.
 func nextRoster(was record, now catalog, wasOurs map[uint32]bool) Roster {

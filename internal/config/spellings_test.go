@@ -150,7 +150,7 @@ func TestEnvFileLosesNothing(t *testing.T) {
 
 func TestCalendarUnitsAreRefusedWithDays(t *testing.T) {
 	for text, want := range map[string]string{"1y": "365d", "6 months": "180d"} {
-		if _, err := parseDuration(text); err == nil || !strings.HasSuffix(err.Error(), want) {
+		if _, err := ParseDuration(text); err == nil || !strings.HasSuffix(err.Error(), want) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}

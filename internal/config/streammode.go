@@ -13,7 +13,7 @@ func (e *environment) readStreamMode(f *faults) (isAny bool, ignored []string) {
 		}
 	}
 	e.MessageID.value = "Outbox-Id"
-	if read(new(faults), e.ConfirmDelay, parseDuration) > 0 {
+	if read(new(faults), e.ConfirmDelay, ParseDuration) > 0 {
 		f.add(e.ConfirmDelay.name, "is set, but with %s=any the relay doesn't notice that a stream has lost messages, so it can't send them again: "+
 			"unset it, and give the streams replicas or the NATS servers sync_interval: always", e.StreamMode.name)
 	}

@@ -82,15 +82,12 @@ var durationUnits = map[time.Duration][]string{
 // calendarUnits has the days that are suggested for a month or a year.
 var calendarUnits = map[string]float64{"mo": 30, "mon": 30, "mons": 30, "month": 30, "months": 30, "y": 365, "yr": 365, "yrs": 365, "year": 365, "years": 365}
 
-// ParseDuration reads a duration as the variables do.
-func ParseDuration(s string) (time.Duration, error) { return parseDuration(s) }
-
 // durationPart matches the first number of a duration, and its unit.
 var durationPart = regexp.MustCompile(`^\+?(\d+\.?\d*|\.\d+) *(\pL+) *`)
 
-// parseDuration reads numbers with units: 90s, 1d12h, 7 days. 0 needs no unit, and may be written as off; what it means
+// ParseDuration reads numbers with units: 90s, 1d12h, 7 days. 0 needs no unit, and may be written as off; what it means
 // depends on the variable.
-func parseDuration(s string) (time.Duration, error) {
+func ParseDuration(s string) (time.Duration, error) {
 	switch {
 	case slices.Contains([]string{"0", "+0", "-0", "off"}, strings.ToLower(s)):
 		return 0, nil
@@ -129,7 +126,7 @@ func findUnit(word string) time.Duration {
 
 // parseServerDuration reads a duration for a stream. A NATS server takes 0, or 100 ms and more.
 func parseServerDuration(s string) (time.Duration, error) {
-	d, err := parseDuration(s)
+	d, err := ParseDuration(s)
 	if err == nil && d > 0 && d < 100*time.Millisecond {
 		return 0, fmt.Errorf("is %q: the server accepts 0, or 100ms or more", s)
 	}
@@ -138,7 +135,7 @@ func parseServerDuration(s string) (time.Duration, error) {
 
 // parseBackoff reads the first pause before an automatic retry, which is at least a second.
 func parseBackoff(s string) (time.Duration, error) {
-	d, err := parseDuration(s)
+	d, err := ParseDuration(s)
 	if err == nil && d < time.Second {
 		return 0, fmt.Errorf("is %q: it must be at least 1s", s)
 	}

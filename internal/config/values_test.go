@@ -116,12 +116,12 @@ func TestSubject(t *testing.T) {
 func TestDuration(t *testing.T) {
 	t.Parallel()
 	for in, want := range map[string]time.Duration{"0": 0, "90s": 90 * time.Second, "1h30m": 90 * time.Minute, "7d": 168 * time.Hour, "1d12h": 36 * time.Hour, "0d": 0} {
-		if got, err := parseDuration(in); err != nil || got != want {
+		if got, err := ParseDuration(in); err != nil || got != want {
 			t.Errorf("%q: got %s, %v, want %s", in, got, err, want)
 		}
 	}
 	for _, in := range []string{"", "7", "d", "-7d", "-1s", "1d-1h", "99999999d"} {
-		if got, err := parseDuration(in); err == nil {
+		if got, err := ParseDuration(in); err == nil {
 			t.Errorf("%q: got %s, want a fault", in, got)
 		}
 	}

@@ -47,7 +47,7 @@ func describeLostRows(table outbox.Table, ids []string) *fault.Error {
 		row += " AND " + m.Marker() + " <> 'published'"
 	}
 	sql := fmt.Sprintf("DELETE FROM %s f WHERE outbox = %s::regclass AND status = 'failed' AND NOT EXISTS (SELECT FROM %s e WHERE %s) RETURNING id, failed_reasons",
-		m.Failures, postgres.Literal(m.Name), m.Name, row)
+		m.Failures, quote.Literal(m.Name), m.Name, row)
 	return &fault.Error{
 		What: fmt.Sprintf("parked rows of %s were deleted or marked as published, but their events were never published: %d, such as id %s",
 			table, len(ids), quote.Cut(ids[0])),
@@ -61,7 +61,7 @@ func CheckParkedIDs(ctx context.Context, conn postgres.Queryer, table outbox.Tab
 	if m.Failures == "" {
 		return nil
 	}
-	failures := fmt.Sprintf("FROM %s WHERE outbox = %s::regclass AND status = 'failed' AND %s IS NULL", m.Failures, postgres.Literal(m.Name), m.ToKey("id"))
+	failures := fmt.Sprintf("FROM %s WHERE outbox = %s::regclass AND status = 'failed' AND %s IS NULL", m.Failures, quote.Literal(m.Name), m.ToKey("id"))
 	ids, err := postgres.Value[[]string](ctx, conn, `select array(select id `+failures+` limit 1)`)
 	if len(ids) == 0 {
 		return fault.Wrap(err, "look for the parked rows of %s", table)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
@@ -52,7 +53,7 @@ func readNewRow(ctx context.Context, conn postgres.Queryer, t outbox.Table) ([]n
 	for i, c := range columns {
 		switch {
 		case c.Name == t.Columns.Name("status"):
-			columns[i].Literal = postgres.Literal(t.Columns.Statuses.Pending[0])
+			columns[i].Literal = quote.Literal(t.Columns.Statuses.Pending[0])
 		case c.Name != t.Columns.Name("published_at") && slices.Contains(t.Columns.Required(), c.Name):
 			columns[i].Literal = ""
 		}

@@ -44,7 +44,7 @@ func (a Admin) explainDropDenied(ctx context.Context, conn *pgx.Conn, denied err
 		}
 		f.Remedy = command + "role " + postgres.Name(role.name)
 		if slot && !role.replication {
-			sql := "SELECT pg_drop_replication_slot(" + postgres.Literal(a.Table.Slot) + ")"
+			sql := "SELECT pg_drop_replication_slot(" + quote.Literal(a.Table.Slot) + ")"
 			f.Remedy = "as a role with REPLICATION, such as the relay's, run " + sql + "; then " + f.Remedy
 		}
 		break

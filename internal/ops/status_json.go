@@ -82,7 +82,7 @@ type StreamStatus struct {
 }
 
 // RowsStatus counts the rows by their status, at a cost that does not grow with the table: the newest ids
-// one by one, the rows before them by a sample of pages (see outbox.Census). With
+// one by one, the rows before them by a sample of pages (see mapping.Census). With
 // OUTBOX_AFTER_PUBLISH=keep, rows do not say whether they were published: all but the failed ones are
 // counted as kept, and pending, published and the lag are null.
 type RowsStatus struct {

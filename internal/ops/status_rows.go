@@ -10,6 +10,7 @@ import (
 	"outbox-relay/internal/ops/checks"
 	"outbox-relay/internal/ops/facts"
 	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/postgres"
 )
 
@@ -47,7 +48,7 @@ func (s *Status) countRows(ctx context.Context, f *facts.Set) error {
 }
 
 // take fills in the census. now is Postgres's time, with which created_at is compared.
-func (r *RowsStatus) take(c outbox.Census, mode outbox.Mode, now time.Time) {
+func (r *RowsStatus) take(c mapping.Census, mode outbox.Mode, now time.Time) {
 	r.Exact = c.Exact
 	r.CountedNewest = c.Newest
 	r.SampledEachPages = c.Step

@@ -10,6 +10,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -85,7 +86,7 @@ func (b *bundle) buffers(conn *pgx.Conn, asked *statements) (touched int) {
 }
 
 // survey asks all that a status asks of Postgres.
-func (b *bundle) survey(conn *pgx.Conn) outbox.Census {
+func (b *bundle) survey(conn *pgx.Conn) mapping.Census {
 	b.Helper()
 	_, err := checkpoint.NewStore(conn, b.table).Progress(b.Context())
 	b.must(err)

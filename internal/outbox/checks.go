@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 )
@@ -41,7 +42,7 @@ func (t Table) CheckPartitionKey(ctx context.Context, conn *pgx.Conn) error {
 		return nil
 	}
 	_, err := conn.Exec(ctx, union(tables, func(_ int, one Table) string {
-		return `select from ` + one.own("outbox_relay_check_partition_key") + `(pg_catalog.to_regclass(` + postgres.Literal(one.String()) + `))`
+		return `select from ` + one.own("outbox_relay_check_partition_key") + `(pg_catalog.to_regclass(` + quote.Literal(one.String()) + `))`
 	}), pgx.QueryExecModeDescribeExec)
 	var pgErr *pgconn.PgError
 	if errors.As(err, &pgErr) && pgErr.Code == pgerrcode.ObjectNotInPrerequisiteState && postgres.IsRaisedBy(err, "exec_stmt_raise") {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
@@ -78,9 +79,9 @@ func (t Table) catalogGrants(writer string) []string {
 	if t.Columns.Names == nil {
 		query = builtInTableGrants
 	}
-	return []string{"DO " + postgres.Literal(`declare
-    writer constant name := `+postgres.Literal(writer)+`;
-    outbox constant regclass := `+postgres.Literal(t.String())+`;
+	return []string{"DO " + quote.Literal(`declare
+    writer constant name := `+quote.Literal(writer)+`;
+    outbox constant regclass := `+quote.Literal(t.String())+`;
     statement text;
 begin
     for statement in

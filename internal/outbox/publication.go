@@ -32,8 +32,8 @@ const NoStandbys = ^pglogrepl.LSN(0)
 // outbox_relay_publication_state, made by migrate). A name in synchronized_standby_slots that has no slot
 // counts as position 0, since the walsender waits for it, too.
 func (t Table) State(ctx context.Context, conn *pgx.Conn) (State, error) {
-	return t.state(ctx, conn, `coalesce(`+t.own("outbox_relay_publication_state")+`(`+postgres.Literal(t.Publication)+`::pg_catalog.name,
-		pg_catalog.to_regclass(`+postgres.Literal(t.String())+`))`+t.othersState()+`, '')`)
+	return t.state(ctx, conn, `coalesce(`+t.own("outbox_relay_publication_state")+`(`+quote.Literal(t.Publication)+`::pg_catalog.name,
+		pg_catalog.to_regclass(`+quote.Literal(t.String())+`))`+t.othersState()+`, '')`)
 }
 
 // Now is State without the fingerprint.
@@ -80,7 +80,7 @@ func (t Table) othersState() string {
 		return ""
 	}
 	return ` || ' ' || (select pg_catalog.md5(coalesce(string_agg(concat_ws(' ', r.oid, r.xmin, r.prrelid), ',' order by r.oid), ''))
-				from pg_catalog.pg_publication_rel r join pg_catalog.pg_publication p on p.oid = r.prpubid where p.pubname = ` + postgres.Literal(t.Publication) + `)`
+				from pg_catalog.pg_publication_rel r join pg_catalog.pg_publication p on p.oid = r.prpubid where p.pubname = ` + quote.Literal(t.Publication) + `)`
 }
 
 // ErrUnlogged says that a partition writes no WAL: the slot brings nothing that was inserted into it.

@@ -3,9 +3,9 @@ package outbox
 import (
 	"fmt"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/outbox/mapping"
-	"outbox-relay/internal/postgres"
 )
 
 // set is the tables of one relay, each by itself. One table is a set of one. A set is immutable.
@@ -120,5 +120,5 @@ func (t Table) sameTableGuard() string {
 		return ""
 	}
 	return fmt.Sprintf(` and case when %s::pg_catalog.regclass::oid = '%d' then true else '"the table that had this name"'::text::pg_catalog.regclass is null end`,
-		postgres.Literal(t.String()), t.Layout.OID)
+		quote.Literal(t.String()), t.Layout.OID)
 }

@@ -3,12 +3,7 @@ package postgres
 import (
 	"regexp"
 	"strings"
-
-	"outbox-relay/internal/base/quote"
 )
-
-// Literal returns a string constant for SQL.
-func Literal(s string) string { return quote.Literal(s) }
 
 var plain = regexp.MustCompile(`^[a-z_][a-z0-9_$]*$`)
 

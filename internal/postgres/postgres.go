@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 )
 
@@ -20,7 +21,7 @@ func Quote(parts ...string) string { return pgx.Identifier(parts).Sanitize() }
 
 // TimeLiteral returns a time as an SQL constant.
 func TimeLiteral(t time.Time) string {
-	return Literal(t.UTC().Format(time.RFC3339Nano)) + "::timestamptz"
+	return quote.Literal(t.UTC().Format(time.RFC3339Nano)) + "::timestamptz"
 }
 
 // HasCode reports whether the error is Postgres's, with one of these SQLSTATEs.

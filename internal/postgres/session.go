@@ -12,6 +12,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"outbox-relay/internal/base/quote"
 )
 
 // ErrSharedSession says that a setting was not changed, because other clients would have inherited it.
@@ -82,7 +84,7 @@ func wasOpenedForUs(ctx context.Context, conn *pgconn.PgConn, parameters map[str
 	}
 	// A proxy may add the client's address to the name.
 	row, err := queryRow(ctx, conn, `select exists (select from `+allSettings+`
-		where name = 'application_name' and source = 'client' and pg_catalog.strpos(setting, `+Literal(name)+`) > 0)`)
+		where name = 'application_name' and source = 'client' and pg_catalog.strpos(setting, `+quote.Literal(name)+`) > 0)`)
 	return err == nil && string(row[0]) == "t", err
 }
 
@@ -97,7 +99,7 @@ func setParameters(ctx context.Context, conn *pgconn.PgConn, parameters map[stri
 func listSettings(settings map[string]string) string {
 	var rows []string
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		rows = append(rows, "("+Literal(name)+", "+Literal(settings[name])+")")
+		rows = append(rows, "("+quote.Literal(name)+", "+quote.Literal(settings[name])+")")
 	}
 	return `(values ` + strings.Join(rows, ", ") + `) as s(name, value)`
 }

@@ -151,9 +151,9 @@ func findOtherPublisher(ctx context.Context, conn *pgx.Conn, t outbox.Table) ([]
 
 // findSkips describes the skips that the relay has recorded.
 func findSkips(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, err error) {
-	totals, err := skipped.ReadTotals(ctx, conn, t.Kept(skipped.TableName), t.Slot)
+	totals, err := skipped.ReadTotals(ctx, conn, t.Kept(postgres.SkippedTable), t.Slot)
 	for _, total := range totals {
-		found = append(found, total.Describe(t.Own(skipped.TableName), t.Slot))
+		found = append(found, total.Describe(t.Own(postgres.SkippedTable), t.Slot))
 	}
 	return found, err
 }

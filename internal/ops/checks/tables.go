@@ -14,6 +14,7 @@ import (
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/ops/facts"
 	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 )
@@ -109,7 +110,7 @@ func judgeTakenOutTables(ctx context.Context, f *facts.Set) (Result, error) {
 
 // describePendingRows returns an empty string if the table has none. A table may have been taken out because it can't be read.
 func describePendingRows(ctx context.Context, conn *pgx.Conn, table outbox.Table) string {
-	var census outbox.Census
+	var census mapping.Census
 	table, err := table.Resolve(ctx, conn)
 	if err == nil {
 		census, err = table.Census(ctx, conn, time.Time{})

@@ -14,6 +14,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/recovery"
@@ -94,7 +95,7 @@ type Set struct {
 	Tables      Fact[Tables]
 	Trigger     Fact[outbox.Trigger]
 	Publication Fact[outbox.PublicationFaults]
-	Census      Fact[outbox.Census]
+	Census      Fact[mapping.Census]
 	Parked      Fact[Parked]
 	Samples     Fact[[]rowread.SubjectSample]
 

@@ -15,6 +15,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/relay/rowread"
 )
@@ -118,7 +119,7 @@ func readFailingTables(ctx context.Context, conn *pgx.Conn, tables Tables) (Tabl
 	return tables, err
 }
 
-func (r *reader) countRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (all outbox.Census, _ error) {
+func (r *reader) countRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (all mapping.Census, _ error) {
 	progress, err := r.set.Progress(ctx)
 	if err != nil {
 		return all, err
@@ -127,9 +128,9 @@ func (r *reader) countRows(ctx context.Context, conn *pgx.Conn, tables outbox.Ta
 	if progress.Checkpoint != nil {
 		since = progress.Checkpoint.UpdatedAt.Add(-StandsAfter)
 	}
-	counts, err := postgres.ReadEach(ctx, conn, tables.All(), func(ctx context.Context, conn postgres.Queryer, t outbox.Table) (outbox.Census, error) {
+	counts, err := postgres.ReadEach(ctx, conn, tables.All(), func(ctx context.Context, conn postgres.Queryer, t outbox.Table) (mapping.Census, error) {
 		census, err := t.Mapping().CountRows(ctx, conn, outbox.CensusNewest, outbox.CensusPages, since)
-		return outbox.Census(census), explainSlowCount(err, t)
+		return census, explainSlowCount(err, t)
 	})
 	if err != nil {
 		return all, err

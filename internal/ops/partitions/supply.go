@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
@@ -72,7 +73,7 @@ func CheckSupply(ctx context.Context, conn postgres.Queryer, t outbox.Table) err
 		return found
 	}
 	function := postgres.Quote(cmp.Or(t.OwnSchema, t.Schema)) + ".outbox_relay_add_partitions"
-	found.SQL = fmt.Sprintf("SELECT %s(%s, '%s', %d)", function, postgres.Literal(t.String()), size.name, size.ahead)
+	found.SQL = fmt.Sprintf("SELECT %s(%s, '%s', %d)", function, quote.Literal(t.String()), size.name, size.ahead)
 	found.Remedy += "Unless another tool creates your partitions, run as the table's owner: " + found.SQL
 	return found
 }

@@ -8,12 +8,35 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
-// Census converts to outbox.Census, which explains its fields.
+// Census is how many rows have which status. No index can answer that: one that names status would end HOT
+// updates of the rows that are marked. So the rows with the newest ids are counted, among which are those
+// that wait while all is well, and the others are sampled: one page of every Step pages, evenly over the
+// whole table. A stretch of rows with one status, such as an outage leaves, is then measured with an error
+// of about one step. What is read does not grow with the table.
 type Census struct {
-	Pending, Published, Scheduled int64
-	Exact                         bool
-	Newest, NewestPending, Step   int64
-	OldestPending, OldestSince    *time.Time
+	Pending, Published int64      // counted and estimated rows together
+	Scheduled          int64      // rows that would be pending if they were due
+	Exact              bool       // the whole table was read; false: Pending, Published and Scheduled are estimates
+	Newest             int64      // how many rows were counted one by one
+	NewestPending      int64      // how many of these are pending
+	Step               int64      // one of so many pages was read for the rows before the newest; 0: there are none
+	OldestPending      *time.Time // since when the oldest pending row that was seen has waited: its created_at, or its due time if that is later
+	OldestSince        *time.Time // the same, of those rows that were created since a given time
+}
+
+// Add adds the rows of another table.
+func (c *Census) Add(d Census) {
+	c.Pending, c.Published, c.Newest, c.NewestPending = c.Pending+d.Pending, c.Published+d.Published, c.Newest+d.Newest, c.NewestPending+d.NewestPending
+	c.Scheduled, c.Exact, c.Step = c.Scheduled+d.Scheduled, c.Exact && d.Exact, max(c.Step, d.Step)
+	c.OldestPending, c.OldestSince = earlier(c.OldestPending, d.OldestPending), earlier(c.OldestSince, d.OldestSince)
+}
+
+// earlier returns the earlier of two times; nil: there is none.
+func earlier(a, b *time.Time) *time.Time {
+	if a == nil || b != nil && b.Before(*a) {
+		return b
+	}
+	return a
 }
 
 // FiniteCreation is the creation time of the row e, or null if Go has no such time.

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"slices"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
@@ -85,7 +86,7 @@ func (t Table) isLocal(usual string) bool {
 
 // inZone converts between a timestamptz and a timestamp in the table's zone.
 func (t Table) inZone(time string) string {
-	return "(" + time + " at time zone " + postgres.Literal(pgtime.ZoneName(t.Columns.Zone)) + ")"
+	return "(" + time + " at time zone " + quote.Literal(pgtime.ZoneName(t.Columns.Zone)) + ")"
 }
 
 // unitsPerSecond applies the rule of pgtime.AppendUTC to a number since 1970.

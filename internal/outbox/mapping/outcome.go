@@ -3,6 +3,7 @@ package mapping
 import (
 	"strings"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/postgres"
 )
 
@@ -23,7 +24,7 @@ func (t Table) Assignments(state string) (set []Assignment) {
 		return nil
 	}
 	if len(values) > 0 {
-		set = append(set, Assignment{t.Columns.Name("status"), postgres.Literal(values[0])})
+		set = append(set, Assignment{t.Columns.Name("status"), quote.Literal(values[0])})
 	}
 	if state == "published" && t.Has("published_at") {
 		set = append(set, Assignment{t.Columns.Name("published_at"), t.now()})

@@ -3,6 +3,7 @@ package mapping
 import (
 	"strings"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/postgres"
 )
 
@@ -30,7 +31,7 @@ func (t Table) Marker() string {
 func mapValues(values []string, state string) string {
 	var sql strings.Builder
 	for _, value := range values {
-		sql.WriteString(" when " + postgres.Literal(value) + " then '" + state + "'")
+		sql.WriteString(" when " + quote.Literal(value) + " then '" + state + "'")
 	}
 	return sql.String()
 }
@@ -105,7 +106,7 @@ func (t Table) failure(column string) string {
 	return "(select f." + column + " from " + t.ownFailures() + " and f.id = " + t.ID() + ` collate "default")`
 }
 
-func (t Table) regclass() string { return postgres.Literal(t.Name) + "::pg_catalog.regclass" }
+func (t Table) regclass() string { return quote.Literal(t.Name) + "::pg_catalog.regclass" }
 
 // ownFailures returns a FROM item f and a condition for the failures of this table.
 func (t Table) ownFailures() string { return t.Failures + " f where f.outbox = " + t.regclass() }

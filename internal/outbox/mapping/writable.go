@@ -5,8 +5,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/postgres"
 )
 
 // writableWait is below the default deadlock_timeout, after which log_lock_waits would write a line.
@@ -23,7 +23,7 @@ func AwaitWritable(ctx context.Context, conn *pgx.Conn, tables ...string) (isLoc
 			exception when lock_not_available then
 				set local outbox_relay.is_locked = 'yes';
 			end`
-		results, err := conn.PgConn().Exec(ctx, `set local lock_timeout = '`+writableWait+`'; do `+postgres.Literal(attempt)+`;
+		results, err := conn.PgConn().Exec(ctx, `set local lock_timeout = '`+writableWait+`'; do `+quote.Literal(attempt)+`;
 			select 1 where pg_catalog.current_setting('outbox_relay.is_locked', true) = 'yes'`).ReadAll()
 		if err != nil {
 			return false, fault.Wrap(err, "wait for a lock on %s", table)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/postgres"
@@ -34,7 +35,7 @@ func readMarkers(ctx context.Context, conn postgres.Queryer, t outbox.Table) (co
 	case marker == "status":
 		var values []string
 		for _, value := range t.Columns.Statuses.Pending {
-			values = append(values, postgres.Literal(value))
+			values = append(values, quote.Literal(value))
 		}
 		complete = []string{column + " IN (" + strings.Join(values, ", ") + ")"}
 		usual = slices.Clone(complete)

@@ -50,7 +50,7 @@ func (l *skipLog) write(ctx context.Context, db *endpoints.Database) error {
 	defer l.mu.Unlock()
 	for reason, batch := range l.unwritten {
 		err := postgres.ConfirmFailure(isRecordRefused, func() error {
-			return batch.Write(ctx, db.SQL, db.Table.Kept(skipped.TableName), db.Table.Slot, reason)
+			return batch.Write(ctx, db.SQL, db.Table.Kept(postgres.SkippedTable), db.Table.Slot, reason)
 		})
 		switch {
 		case err == nil:

@@ -122,7 +122,7 @@ func (db *fakeDatabase) writeOutcomes(_ context.Context, a checkpoint.Advance, i
 		text += "; rows " + describeRows(items)
 	}
 	if a.Batch.Rows > 0 {
-		text += fmt.Sprintf("; %d of the %s, the last: %t", a.Batch.Rows, a.Batch.Source, a.Batch.Last)
+		text += fmt.Sprintf("; %d of the %s", a.Batch.Rows, a.Batch.Source)
 	}
 	if a.Keep.Delay > 0 {
 		text += fmt.Sprint("; keep the old one for ", a.Keep.Delay)

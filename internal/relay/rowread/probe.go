@@ -5,6 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/outbox/mapping"
@@ -32,7 +33,7 @@ func ListWriteLocked(ctx context.Context, conn *pgx.Conn, tables []outbox.Table)
 // readNoRow returns a PL/pgSQL statement that needs the same locks and privileges as a Reader.
 func readNoRow(table outbox.Table) string {
 	columns := mapping.NewRowScanner(table.Mapping()).Columns(table.Layout.Columns)
-	return `execute ` + postgres.Literal(`select `+columns+` from `+table.String()+` e limit 0`)
+	return `execute ` + quote.Literal(`select `+columns+` from `+table.String()+` e limit 0`)
 }
 
 // probeTables finds the tables whose statement raises the given PL/pgSQL condition. It ignores any other error, which the caller's
@@ -48,7 +49,7 @@ func probeTables(ctx context.Context, conn *pgx.Conn, tables []outbox.Table, sta
 			end`
 		var hasFailed bool
 		var batch pgx.Batch
-		batch.Queue(`do ` + postgres.Literal(attempt))
+		batch.Queue(`do ` + quote.Literal(attempt))
 		batch.Queue(`select (pg_catalog.current_setting('outbox_relay.probe_failed', true) = 'yes') is true`).
 			QueryRow(func(row pgx.Row) error { return row.Scan(&hasFailed) })
 		if send(&batch) == nil && hasFailed {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/event/binding"
 	"outbox-relay/internal/fault"
@@ -114,7 +115,7 @@ func selectSample(t outbox.Table, values []string) string {
 	}
 	if !m.NoSystemColumns && (m.Unindexed || !m.IsOrderedByID()) {
 		sample += fmt.Sprintf(` union all %s where e.ctid >= (select pg_catalog.format('(%%s,0)', greatest(longest - %d, 0))::tid from %s as size)`,
-			rows, sampledPages, postgres.TableSize("pg_catalog.to_regclass("+postgres.Literal(t.String())+")"))
+			rows, sampledPages, postgres.TableSize("pg_catalog.to_regclass("+quote.Literal(t.String())+")"))
 	}
 	return fmt.Sprintf(`select coalesce(min(id) filter (where is_pending), min(id)), bool_or(is_pending), bool_and(is_parked), count(*), %s
 		from (%s) as sample (id, is_pending, is_parked, %[1]s) group by %[1]s order by 2 desc, pg_catalog.hashtext(min(id)) limit %[3]d`,

@@ -13,7 +13,6 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/outbox/sweep"
-	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/relay/endpoints"
 	"outbox-relay/internal/relay/rowread"
 	"outbox-relay/sink/window"
@@ -100,7 +99,7 @@ func refuseFirstSweep(rows int, statements []string, hasKeptRows bool) error {
 func markListedRows(t outbox.Table) string {
 	m := t.Mapping()
 	return m.PublishByHand(m.Marker() + " = 'pending' AND (" + t.Known(m.ID()) + `) COLLATE "default" IN (SELECT unnest(ids) FROM ` +
-		t.Kept("outbox_relay_backlog") + " WHERE slot = " + postgres.Literal(t.Slot) + ")")
+		t.Kept("outbox_relay_backlog") + " WHERE slot = " + quote.Literal(t.Slot) + ")")
 }
 
 // readMarked reads the checkpoint's column marked_ahead. The column says which messages after the checkpoint have already had

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/test/testenv"
@@ -291,7 +292,7 @@ func TestMigrateAfterASubscription(t *testing.T) {
 			green := blue.elsewhere(testenv.OwnPostgres(t, nil))
 			createTables(blue, green)
 			blue.exec(`create publication move for table events, outbox_relay_secret, ` + strings.Join(outbox.OwnTables, ", "))
-			green.exec(`create subscription move connection ` + postgres.Literal(blue.url) + ` publication move`)
+			green.exec(`create subscription move connection ` + quote.Literal(blue.url) + ` publication move`)
 			testenv.Eventually(t, "all tables copied", func() bool {
 				return green.count(`select count(*) from pg_subscription_rel where srsubstate not in ('r', 's')`) == 0
 			})

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/ops/readers"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/test/testenv"
@@ -50,7 +51,7 @@ func (b *bundle) subscribeElsewhere(tables string) *bundle {
 	b.Helper()
 	subscriber := b.elsewhere(b.cluster)
 	subscriber.exec(tables)
-	subscriber.exec(`create subscription warehouse connection ` + postgres.Literal(b.url) + ` publication warehouse
+	subscriber.exec(`create subscription warehouse connection ` + quote.Literal(b.url) + ` publication warehouse
 		with (create_slot = false, copy_data = false, slot_name = ` + b.createOtherSlot("warehouse", "pgoutput") + `)`)
 	b.Cleanup(func() {
 		_, err := subscriber.sql.Exec(context.Background(), `drop subscription warehouse`)

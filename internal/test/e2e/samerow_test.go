@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -58,7 +58,7 @@ func TestSameRowSameMessage(t *testing.T) {
 		for i, column := range columns {
 			values[i] = "null"
 			if drawn := random.IntN(len(column)); drawn > 0 {
-				values[i] = postgres.Literal(column[drawn])
+				values[i] = quote.Literal(column[drawn])
 			}
 		}
 		g.exec(`insert into box values (` + strings.Join(values, ", ") + `)`)

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/postgres"
 )
 
@@ -37,7 +38,7 @@ func (c *client) runTransaction(ctx context.Context) error {
 	body := c.drawSteps(0)
 	isPrepared := c.oneIn(5)
 	isCommitted := !c.oneIn(4)
-	gid := postgres.Literal(c.newName())
+	gid := quote.Literal(c.newName())
 
 	if err := postgres.Each(ctx, c.conn, `begin isolation level read committed`, `set local lock_timeout = '50ms'`); err != nil {
 		return err

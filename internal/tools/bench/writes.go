@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/test/testenv/machine"
 	"outbox-relay/internal/tools/bench/measure"
@@ -54,7 +55,7 @@ func (s *servers) compareWrites(ctx context.Context, _ plan, _ int, sheet *measu
 	if err := d.CreateSlot(ctx, "relay"); err != nil {
 		return err
 	}
-	registerSlot := `select outbox_relay_emit_deferred('events', ` + postgres.Literal(d.Slot("relay")) + `)`
+	registerSlot := `select outbox_relay_emit_deferred('events', ` + quote.Literal(d.Slot("relay")) + `)`
 	if err := postgres.Each(ctx, d.SQL, unrolledULID, comparedTables, registerSlot, `set synchronous_commit = off`); err != nil {
 		return err
 	}
