@@ -19,7 +19,7 @@ import (
 // ErrSharedSession says that a setting was not changed, because other clients would have inherited it.
 var ErrSharedSession = errors.New("a connection pooler answers instead of the server, and lends its sessions to others")
 
-// ConnectTimeout bounds connecting to one host if the URL doesn't.
+// ConnectTimeout bounds connecting to one host if the URL doesn't. Otherwise a silent server would keep the relay from the next host.
 const ConnectTimeout = 10 * time.Second
 
 // ApplicationPrefix begins the application_name of every connection of this program.

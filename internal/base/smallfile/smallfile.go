@@ -28,16 +28,3 @@ func Read(path string) ([]byte, error) {
 	}
 	return content, err
 }
-
-// IsTooLarge checks a file that a library will read. It leaves a pipe unread, and other errors to that library.
-func IsTooLarge(path string) bool {
-	info, err := os.Stat(path)
-	if err != nil {
-		return false
-	}
-	if info.Mode()&fs.ModeDevice == 0 {
-		return info.Size() > Limit
-	}
-	_, err = Read(path) // a device has no size
-	return errors.Is(err, ErrTooLarge)
-}

@@ -8,7 +8,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io/fs"
 	"os"
 	"slices"
 	"strconv"
@@ -16,7 +15,6 @@ import (
 
 	"go.opentelemetry.io/otel/sdk/resource"
 
-	"outbox-relay/internal/base/smallfile"
 	"outbox-relay/internal/fault"
 )
 
@@ -62,12 +60,8 @@ func checkFiles() error {
 	for _, prefix := range ExporterPrefixes {
 		for _, name := range []string{"CERTIFICATE", "CLIENT_CERTIFICATE", "CLIENT_KEY"} {
 			path := strings.TrimSpace(os.Getenv(prefix + name))
-			if info, err := os.Stat(path); err == nil && info.Mode()&fs.ModeNamedPipe != 0 {
-				return &fault.Error{What: prefix + name + " names a pipe, which could block the relay", Remedy: "name a regular file" + orTurnOff}
-			}
-			if smallfile.IsTooLarge(path) {
-				return &fault.Error{What: prefix + name + " names a file that is too large for a certificate or key", Remedy: "check the path" + orTurnOff,
-					Cause: smallfile.ErrTooLarge}
+			if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
+				return &fault.Error{What: prefix + name + " names a pipe, device or folder, which could block the relay", Remedy: "name a regular file" + orTurnOff}
 			}
 		}
 	}

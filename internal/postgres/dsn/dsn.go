@@ -40,9 +40,6 @@ func Parse(s string) (*pgx.ConnConfig, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := checkFileSizes(s); err != nil {
-		return nil, err
-	}
 	if strayCredentials(s) {
 		return nil, errors.New("has an @ outside the user information, so part of the password may be taken for the host, the database or a parameter: write special characters as %XX (@ as %40, / as %2F)")
 	}
