@@ -1,6 +1,6 @@
 // Package checkpoint keeps the durable record of how far the stream has followed the outbox. It owns the
 // checkpoint's position and the tables that move with it: history, batches, backlog, leftovers, recent and lost. The packages
-// in internal/store own the other records; docs/internals.md lists the writers of each table.
+// provenance, tableset and skipped own the other records; docs/internals.md lists the writers of each table.
 //
 // It promises that checkpoint and rows never contradict each other. One statement moves the checkpoint and
 // writes what became of the events up to there, and it does nothing if another relay has claimed the

@@ -5,9 +5,8 @@
 // A Client is one connection, which outlives sessions. Each session gets a Chain from it. What a chain
 // decides is in package window, which is pure; this package does the I/O for it.
 //
-//   - Connection: connect.go with auth.go. wire.go and dialer.go dial, wireconn.go writes what the chain and the client
-//     library have to say, socket.go knows what arrives, and patience.go gives requests their time. leave.go gives up a
-//     server that reaches no leader.
+//   - Connection: connect.go with auth.go. The files wire*.go have the socket, which the chain and the client library
+//     share. patience.go gives requests their time, and leave.go gives up a server that reaches no leader.
 //   - Publishing: chain.go sends and takes answers, resync.go repairs interruptions, parked.go passes an event that an
 //     operator has parked, and ack.go reads answers. Package message writes the messages.
 //   - Streams of others: anysender.go takes the place of the chain, with anyroutes.go and anyfinder.go for lookups, and

@@ -4,10 +4,9 @@
 // What it prints for machines (the JSON of status and doctor, the names of checks, exit codes) is stable.
 // No command and no page shows a secret, and nothing here holds the relay up.
 //
-// The server is in server.go, and access.go decides who may ask it. Its answers are in health.go (probes),
-// page.go (the page and its figures, with history.go and journal.go for what happened before, both kept by
-// recent.go), parked.go, latest.go, search.go and *_watch.go. Only parked_retry.go changes something.
-// cache.go limits how often they ask the servers, and tracing.go exports spans.
+// The server is in server.go, and access.go decides who may ask it. health.go answers the probes, and tracing.go exports spans.
+// The files page*.go have the status page and its API. Of those, only page_parked_retry.go changes something, and page_cache.go
+// limits how often the others ask the servers.
 //
 // The commands are methods of Admin. admin.go has their connection and their errors, admin_rows.go retry
 // and park, admin_drop.go drop, replay.go replay, verify*.go verify, show.go show, and status*.go status. The doctor is

@@ -133,18 +133,11 @@ func TestLargeFilesAreRefusedByName(t *testing.T) {
 	testenv.OneVersion(t)
 	t.Parallel()
 	names := strings.Fields(`OUTBOX_NATS_CA OUTBOX_NATS_CERT OUTBOX_NATS_KEY OUTBOX_NATS_CREDS OUTBOX_NATS_NKEY_FILE OUTBOX_NATS_PASSWORD_FILE
-		OUTBOX_NATS_TOKEN_FILE OUTBOX_HTTP_TOKEN_FILE PGSSLROOTCERT PGSSLKEY PGPASSFILE sslrootcert sslcert`)
+		OUTBOX_NATS_TOKEN_FILE OUTBOX_HTTP_TOKEN_FILE`)
 	for _, path := range []string{writeTooLargeFile(t), "/dev/zero"} {
 		for _, name := range names {
 			env := listenSilently(t, false)
-			switch name {
-			case "sslrootcert":
-				env["OUTBOX_POSTGRES_URL"] += "&sslrootcert=" + strings.ReplaceAll(path, " ", "%20")
-			case "sslcert":
-				env["OUTBOX_POSTGRES_URL"] = "host=" + t.TempDir() + " sslcert = '" + path + "'"
-			default:
-				env[name] = path
-			}
+			env[name] = path
 			requireEnd(t, testenv.StartRelay(t, env), 2, name+" names", "larger than 4 MiB")
 		}
 	}

@@ -2,8 +2,7 @@ package repo
 
 import (
 	"go/ast"
-	"os"
-	"path"
+	"go/build"
 	"regexp"
 	"slices"
 	"strings"
@@ -12,35 +11,25 @@ import (
 	"outbox-relay/internal/test/testenv/machine"
 )
 
-// layers has the rank of each folder in the map of CONTRIBUTING.md, from 1 for the base.
-type layers map[string]int
-
-func readLayers(t *testing.T) layers {
-	t.Helper()
-	_, table, found := strings.Cut(readFile(t, "CONTRIBUTING.md"), "| layer | folders |")
-	if !found {
-		t.Fatal("CONTRIBUTING.md has no table of layers")
-	}
-	table, _, _ = strings.Cut(table, "\n\n")
-	ranks := layers{}
-	for i, row := range strings.Split(table, "\n")[2:] {
-		for folder := range strings.SplitSeq(strings.Split(row, "|")[2], ",") {
-			folder = strings.Trim(folder, " `")
-			if _, err := os.Stat(folder); err != nil {
-				t.Errorf("the map in CONTRIBUTING.md is out of date: %v", err)
-			}
-			ranks[folder] = i + 1
-		}
-	}
-	return ranks
+// layers lists the program's folders. A package imports only from its own folder and from earlier ones, so no two folders import each other.
+var layers = []string{
+	"internal/base", "internal/fault", "internal/postgres", "internal/event",
+	"migrations", "replication", "decoder", "sink", "internal/outbox", "internal/problem", "checkpoint",
+	"internal/recovery", "internal/inspect", "internal/relay", "internal/config", "internal/ops", "internal/cli",
 }
 
-// rankOf returns the rank of a folder, or of its nearest parent in the map; 0: there is none.
-func (l layers) rankOf(folder string) int {
-	for folder != "." && l[folder] == 0 {
-		folder = path.Dir(folder)
-	}
-	return l[folder]
+// privateFolders has the folders whose subfolders are private. Only the listed imports may come from outside.
+var privateFolders = map[string][]string{
+	"internal/relay": {
+		"internal/cli imports endpoints", "internal/config imports endpoints", "internal/ops imports endpoints",
+		"internal/ops imports rowread", "internal/ops imports startup",
+	},
+	"internal/ops": {"internal/cli imports readers"},
+}
+
+// findLayer returns the index of the layer that has the folder, or -1.
+func findLayer(folder string) int {
+	return slices.IndexFunc(layers, func(layer string) bool { return strings.HasPrefix(folder+"/", layer+"/") })
 }
 
 // listPackages returns the folders of our packages that `go list` finds with these arguments, except the root.
@@ -58,18 +47,49 @@ func listPackages(t *testing.T, args ...string) (folders []string) {
 	return folders
 }
 
-// checkLayers requires that the map has every package, and that none imports from a later layer.
-func checkLayers(t *testing.T) {
-	ranks := readLayers(t)
-	for _, folder := range listPackages(t, "./...") {
-		if ranks.rankOf(folder) == 0 {
-			t.Errorf("%s is in no layer of CONTRIBUTING.md", folder)
+func TestLayers(t *testing.T) {
+	for _, folder := range listPackages(t, "-deps", ".") {
+		own := findLayer(folder)
+		if own < 0 {
+			t.Errorf("%s is in no layer", folder)
 			continue
 		}
 		for _, name := range importsOf(t, folder) {
-			if imported, isOurs := strings.CutPrefix(name, "outbox-relay/"); isOurs && ranks.rankOf(imported) > ranks.rankOf(folder) {
-				t.Errorf("%s imports %s, which is in a later layer of CONTRIBUTING.md", folder, imported)
+			imported, isOurs := strings.CutPrefix(name, "outbox-relay/")
+			other := findLayer(imported)
+			if !isOurs || other < 0 || other == own {
+				continue
 			}
+			if other > own {
+				t.Errorf("%s imports %s, which is in a later layer", folder, imported)
+			}
+			allowed, hasPrivate := privateFolders[layers[other]]
+			subfolder, isSubfolder := strings.CutPrefix(imported, layers[other]+"/")
+			isPrivate := hasPrivate && isSubfolder && !slices.Contains(allowed, layers[own]+" imports "+subfolder)
+			if isPrivate || imported == "sink/keyed" {
+				t.Errorf("%s imports %s, which is private to %s", folder, imported, layers[other])
+			}
+		}
+	}
+}
+
+func TestContributingShowsEveryLayer(t *testing.T) {
+	tree := strings.Split(readFile(t, "CONTRIBUTING.md"), "```")[1]
+	for _, layer := range layers {
+		if line := "\n" + strings.Replace(layer, "internal/", "  ", 1) + "/ "; !strings.Contains(tree, line) {
+			t.Errorf("the tree in CONTRIBUTING.md lacks %s", layer)
+		}
+	}
+}
+
+func TestEachPackageSaysItsJob(t *testing.T) {
+	for _, folder := range listPackages(t, "-deps", ".") {
+		source, err := build.ImportDir(folder, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !strings.HasPrefix(source.Doc, "Package "+source.Name+" ") {
+			t.Errorf("%s has no package comment", folder)
 		}
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"go/parser"
 	"go/token"
 	"maps"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -29,8 +28,7 @@ func TestErrorsAreExplained(t *testing.T) {
 // Every message that docs/errors.md explains is one of the program.
 func TestErrorsExist(t *testing.T) {
 	var program strings.Builder
-	for _, folder := range append(folders(t), "internal/event/header", "internal/outbox/mapping", "internal/inspect", "internal/problem", "internal/postgres/dsn",
-		"internal/ops/verify", "checkpoint/provenance", "internal/fault", "sink/window") {
+	for _, folder := range listPackages(t, "-deps", ".") {
 		program.WriteString(strings.ReplaceAll(sources(t, folder), `\"`, `"`))
 	}
 	for _, row := range regexp.MustCompile("(?m)^(?:\\| |- )(`.*?`)(?: \\||:|$)").FindAllStringSubmatch(readFile(t, filepath.Join("docs", "errors.md")), -1) {
@@ -47,17 +45,9 @@ func TestErrorsExist(t *testing.T) {
 // folders are those of the relay. internal/config's faults name their variable, and what to write.
 func folders(t *testing.T) []string {
 	t.Helper()
-	entries, err := os.ReadDir(".")
-	if err != nil {
-		t.Fatal(err)
-	}
-	all := append([]string{"internal/cli", "internal/ops/checks", "internal/ops/facts"}, relayParts(t)...)
-	for _, entry := range entries {
-		if files, _ := filepath.Glob(filepath.Join(entry.Name(), "*.go")); len(files) > 0 && entry.Name() != "demo" {
-			all = append(all, entry.Name())
-		}
-	}
-	return all
+	parts := slices.DeleteFunc(relayParts(t), func(folder string) bool { return folder == "internal/relay/rowread" })
+	return append(parts, "replication", "decoder", "sink", "sink/message", "checkpoint", "migrations", "internal/cli", "internal/ops",
+		"internal/ops/checks", "internal/ops/facts", "internal/outbox", "internal/recovery", "internal/recovery/restore", "internal/relay")
 }
 
 // utterances finds the messages of the program, and where they are: what is given

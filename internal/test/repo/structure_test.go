@@ -6,7 +6,6 @@ import (
 	"go/build"
 	"go/parser"
 	"go/token"
-	"maps"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -15,24 +14,16 @@ import (
 )
 
 // pure packages decide, and do nothing else: no I/O, no lock, no goroutine, no clock.
-var pure = []string{"internal/event", "decoder", "sink/window", "checkpoint/record", "checkpoint/tracker", "internal/recovery", "internal/event/binding", "internal/event/header", "internal/event/rowversion",
-	"sink/route", "internal/base/seqset", "sink/keyed", "internal/recovery/adoption", "internal/recovery/restore"}
+var pure = []string{
+	"decoder", "sink/window", "sink/keyed", "sink/route", "checkpoint/record", "checkpoint/tracker",
+	"internal/event", "internal/event/binding", "internal/event/header", "internal/event/rowversion",
+	"internal/recovery", "internal/recovery/adoption", "internal/recovery/restore", "internal/base/seqset",
+}
 
-// mayImport says which exported packages each package of the core may import; see docs/internals.md.
-// The layers decide about internal packages.
-var mayImport = map[string][]string{
-	"internal/event":     {},
-	"replication":        {"replication/pace"},
-	"replication/pace":   {},
-	"decoder":            {"internal/event"},
-	"sink/window":        {"internal/event"},
-	"checkpoint/record":  {"internal/event"},
-	"checkpoint/tracker": {"internal/event", "checkpoint/record"},
-	"internal/recovery":  {"checkpoint/record"},
-	"internal/outbox":    {"internal/event"},
-	"checkpoint":         {"internal/event", "checkpoint/record", "checkpoint/tracker", "internal/outbox"},
-	"sink":               {"internal/event", "sink/window", "sink/keyed"},
-	"migrations":         {},
+// core has the packages of an event's way, apart from the relay's parts.
+var core = []string{
+	"replication", "replication/pace", "decoder", "sink", "sink/message", "sink/window", "checkpoint", "checkpoint/record",
+	"checkpoint/tracker", "migrations", "internal/event", "internal/outbox", "internal/recovery",
 }
 
 // partsMayImport says which other parts of the relay each part may import. The pipeline, the recorder and the
@@ -43,22 +34,18 @@ var partsMayImport = map[string][]string{
 	"lateness":     {},
 	"telemetry":    {"errclass"},
 	"endpoints":    {"errclass", "telemetry"},
-	"startup":      {"errclass", "telemetry", "endpoints", "decoding", "audit", "restore"},
-	"restore":      {},
+	"startup":      {"errclass", "telemetry", "endpoints", "decoding", "audit", "rowread"},
+	"rowread":      {},
 	"audit":        {"telemetry"},
-	"pipeline":     {"errclass", "telemetry", "decoding", "lateness"},
-	"recording":    {"errclass", "telemetry", "endpoints"},
+	"pipeline":     {"errclass", "telemetry", "decoding", "lateness", "rowread"},
+	"recording":    {"errclass", "telemetry", "endpoints", "rowread"},
 	"housekeeping": {"errclass", "telemetry", "endpoints"},
 }
 
 // relayParts returns the folders of the relay's parts.
 func relayParts(t *testing.T) []string {
 	t.Helper()
-	parts, err := filepath.Glob("internal/relay/*")
-	if err != nil || len(parts) == 0 {
-		t.Fatalf("the relay has no parts: %v", err)
-	}
-	return parts
+	return slices.DeleteFunc(listPackages(t, "./internal/relay/..."), func(folder string) bool { return folder == "internal/relay" })
 }
 
 func TestPartsImportOneWay(t *testing.T) {
@@ -75,18 +62,9 @@ func TestPartsImportOneWay(t *testing.T) {
 	}
 }
 
-// Data goes one way round, and so do imports. What decides stays pure, by what it can reach.
-func TestStructure(t *testing.T) {
-	checkLayers(t)
-	for folder, allowed := range mayImport {
-		for _, path := range importsOf(t, folder) {
-			ours, isOurs := strings.CutPrefix(path, "outbox-relay/")
-			if isOurs && !strings.HasPrefix(ours, "internal/") && !slices.Contains(allowed, ours) {
-				t.Errorf("%s imports %s", folder, ours)
-			}
-		}
-	}
-	helpers := []string{"outbox-relay/internal/base/quote", "outbox-relay/internal/fault", "outbox-relay/internal/postgres/charset", "outbox-relay/internal/postgres/pgtime"}
+// What decides stays pure, by what it can reach.
+func TestPurePackages(t *testing.T) {
+	helpers := []string{"outbox-relay/internal/base/backoff", "outbox-relay/internal/base/quote", "outbox-relay/internal/fault", "outbox-relay/internal/postgres/charset", "outbox-relay/internal/postgres/pgtime"}
 	library := []string{"bytes", "cmp", "crypto/hmac", "crypto/sha256", "encoding/binary", "encoding/hex", "encoding/json", "errors", "fmt", "hash", "iter", "maps", "math", "math/bits", "regexp",
 		"hash/fnv", "slices", "sort", "strconv", "strings", "time", "unicode", "unicode/utf8", "github.com/jackc/pglogrepl"}
 	for _, folder := range pure {
@@ -111,7 +89,7 @@ func TestStructure(t *testing.T) {
 
 // No type of the core reaches into another by embedding it.
 func TestCoreEmbedsNothing(t *testing.T) {
-	for _, folder := range slices.Concat(slices.Collect(maps.Keys(mayImport)), relayParts(t), []string{"internal/relay"}) {
+	for _, folder := range slices.Concat(core, relayParts(t), []string{"internal/relay"}) {
 		each(t, folder, func(at string, n ast.Node) {
 			s, ok := n.(*ast.StructType)
 			if !ok {
@@ -134,8 +112,7 @@ func ours(e ast.Expr) bool {
 	case *ast.Ident:
 		return e.Name != "error"
 	case *ast.SelectorExpr:
-		_, core := mayImport[fmt.Sprint(e.X)]
-		return core
+		return slices.ContainsFunc(core, func(folder string) bool { return filepath.Base(folder) == fmt.Sprint(e.X) })
 	}
 	return false
 }
