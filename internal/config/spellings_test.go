@@ -137,7 +137,7 @@ func TestEnvFileLosesNothing(t *testing.T) {
 		"A='unclosed\nOUTBOX_NATS_TOKEN='hidden'":         "line 1 of",
 		"OUTBOX_NATS_TOKEN='two\nlines'":                  "line 1 of",
 		"OUTBOX_NATS_TOKEN=" + strings.Repeat("x", 1<<16): "longer than 60 KiB",
-		strings.Repeat("#\n", 1<<20):                      "larger than 1 MiB",
+		strings.Repeat("#\n", 3<<20):                      "larger than 4 MiB",
 	} {
 		t.Setenv("OUTBOX_NATS_TOKEN", "")
 		t.Setenv("DIR", "")

@@ -14,7 +14,11 @@ func NearestName(typed string, names []string) string {
 func findWithin(typed string, names []string, maxEdits int) (nearest string) {
 	least := maxEdits + 1
 	for _, name := range names {
-		if edits := levenshtein.ComputeDistance(typed, name); edits < least {
+		edits := levenshtein.ComputeDistance(typed, name)
+		if edits == 2 && len(typed) == len(name) && len(name) > 3 { // probably two swapped letters, which are one mistake
+			edits = 1
+		}
+		if edits < least {
 			nearest = name
 			least = edits
 		}

@@ -36,6 +36,10 @@ func (l logLine) row() string {
 	return strings.TrimSuffix(fmt.Sprintf("- %s (`%s`)", l.message, strings.Join(l.fields, "`, `")), " (``)")
 }
 
+var foldersWithoutRelayLogs = []string{
+	"demo", "examples", "inbox", "internal/base", "internal/cli/detect", "internal/cli/dev", "internal/problem", "internal/test", "internal/tools",
+}
+
 // logLines are all calls of the relay that log, the worst first, then by message.
 func logLines(t *testing.T) []logLine {
 	t.Helper()
@@ -44,7 +48,7 @@ func logLines(t *testing.T) []logLine {
 		switch {
 		case err != nil:
 			return err
-		case entry.IsDir() && (path == "demo" || path == "examples" || path == "inbox" || strings.HasPrefix(path, "internal/") && path != "internal/cli"):
+		case entry.IsDir() && slices.Contains(foldersWithoutRelayLogs, path):
 			return filepath.SkipDir // they are not the relay
 		case !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go"):
 			return nil
