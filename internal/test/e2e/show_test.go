@@ -94,7 +94,7 @@ func TestShowCutsALargePayload(t *testing.T) {
 	payload := strings.Repeat("€", 100_000)
 	id := b.traced(`{"note": "`+strings.Repeat("x", 20_000)+`"}`, payload)
 	b.requireStatus("published", []string{id})
-	if text := b.runToEnd(0, "show", id); len(text) > 8<<10 || !strings.Contains(text, "€... (cut: --json prints all 293.0 KiB)") {
+	if text := b.runToEnd(0, "show", id); len(text) > 8<<10 || !strings.Contains(text, "€... (cut: --json prints all 293 KiB)") {
 		t.Errorf("show prints %d bytes: %.9000s", len(text), text)
 	}
 	requireWords(t, b.runToEnd(0, "show", "--json", id), payload)
