@@ -27,16 +27,17 @@ type Listener interface {
 	// with the chain's lock held, so it must be quick and must not call the chain. What it gets is valid
 	// until it returns.
 	Stored(window.Stored)
-	// Foreign is called before the chain sends anything behind messages of other publishers that are gone, or on the relay's subjects.
+	// Foreign is called before the chain continues after messages of other publishers, if those messages are gone or have the
+	// relay's subjects.
 	Foreign(ctx context.Context, messages int) error
-	// Others is called before the chain sends anything behind messages of other publishers on subjects of
+	// Others is called before the chain continues after messages of other publishers on subjects of
 	// their own, and with the zero value about every half minute while there are none.
 	Others(ctx context.Context, seen window.Others) error
-	// Accounted is called about every half minute while every event that was published has its outcome. Behind the last
-	// one, the stream has only messages of others, up to sequence.
+	// Accounted is called about every half minute while no event awaits its outcome. After the relay's last event, and up to
+	// sequence, the stream has only messages of other publishers.
 	Accounted(sequence uint64)
-	// Claimed calls look, and returns its error, or one if another relay has taken over since. Little time may pass
-	// between look and that. It is called before the chain sends an event that such a relay may have sent by now.
+	// Claimed runs the callback look, and returns its error. Immediately afterwards, it checks that no other relay has taken over.
+	// It is called before the chain sends an event that such a relay may have sent by now.
 	Claimed(ctx context.Context, look func(context.Context) error) error
 	// HasRegularPublisher reports whether another client publishes to the stream repeatedly.
 	HasRegularPublisher() bool

@@ -10,8 +10,8 @@ import (
 	"outbox-relay/internal/recovery/adoption"
 )
 
-// adoptDecisions are the flags of adopt that accept a harm. One without a consent is a job of its own, and can't be combined
-// with any other.
+// adoptDecisions are flags of adopt. Most accept a risk, such as lost or repeated events. Those whose consent is 0 run a
+// separate action, and must be used alone.
 var adoptDecisions = []struct {
 	flag    string
 	consent adoption.Flags

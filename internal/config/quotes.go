@@ -65,7 +65,7 @@ func ListQuotedSecrets() (names []string) {
 	return names
 }
 
-// findQuotedSource returns OUTBOX_SOURCE as it was given, if it has lost quotes with which it would be valid, too.
+// findQuotedSource returns the original OUTBOX_SOURCE if RemoveQuotes has changed it, and the original is a valid source, too.
 func (e *environment) findQuotedSource() string {
 	source, _ := parseSource(givenWithQuotes[e.Source.name])
 	return string(source)

@@ -24,7 +24,7 @@ const (
 	// The pause between two looks grows from the first to the last: a relay that has caught up answers within milliseconds.
 	firstPause = 4 * time.Millisecond
 	lastPause  = 25 * time.Millisecond
-	// markPause is the pause before another mark. A relay that has started since may begin after the first one.
+	// markPause is the wait before another WAL mark is written. A relay that has started meanwhile may have missed the first mark.
 	markPause = time.Second
 )
 

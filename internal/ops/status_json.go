@@ -57,7 +57,7 @@ type SlotStatus struct {
 
 // CheckpointStatus is the relay's checkpoint, its row in outbox_relay_checkpoints.
 type CheckpointStatus struct {
-	Format         int       `json:"format"`          // of the row: 1 or 2 with OUTBOX_STREAM_MODE=own, 4 during a refill; 3 with any
+	Format         int       `json:"format"`          // of the row: 1 or 2 for OUTBOX_STREAM_MODE=own (4 during a refill), 3 for OUTBOX_STREAM_MODE=any
 	Phase          string    `json:"phase"`           // creating, backfilling or streaming
 	CommitLSN      string    `json:"commit_lsn"`      // with ordinal, the position up to which every event has an outcome
 	Ordinal        int64     `json:"ordinal"`         // the event's number within its transaction

@@ -56,8 +56,8 @@ func (t Table) rowsApart(ctx context.Context, conn *pgx.Conn, ids []string) (map
 	return byID, err
 }
 
-// unprintable reads what can be known of a row that can't be printed, for that cause: its status.
-// Nil: there is no row, or the id is no text of this database.
+// unprintable reads only the status of a row that Postgres can't print; cause says why. It returns nil if the row is missing,
+// or if the id is invalid in the database's encoding.
 func (t Table) unprintable(ctx context.Context, conn *pgx.Conn, id string, cause error) (*mapping.Row, error) {
 	var pgErr *pgconn.PgError
 	errors.As(cause, &pgErr)

@@ -108,7 +108,7 @@ type Builder struct {
 	dotted *Token
 }
 
-// NewBuilder returns a Builder whose copies begin with the expected sequence.
+// NewBuilder returns a Builder that reserves each message's first header for the expected sequence.
 func NewBuilder(config Config) *Builder {
 	config.IDHeader = cmp.Or(config.IDHeader, NATSIDHeader)
 	b := &Builder{config: config, FirstHeaderSize: len(sequenceName) + longest, known: map[event.TableName][]byte{}}

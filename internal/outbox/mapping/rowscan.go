@@ -25,7 +25,7 @@ type Row struct {
 	// Unprintable is why Postgres can't send the row, or that it exceeds Columns.MaxBytes; empty: it was read. Otherwise only
 	// the id and the status of the event are known.
 	Unprintable string
-	// Digest is that of the row's version. Event.RowVersion has it only if the relay checks versions before it writes an outcome.
+	// Digest identifies the row's version. It is copied to Event.RowVersion only if the relay checks versions before it writes an outcome.
 	Digest rowversion.Digest
 }
 

@@ -33,8 +33,8 @@ func checkFormerRowsEarly(ctx context.Context, e *endpoints.Conns, plan recovery
 	return checkBackfill(ctx, e, nil)
 }
 
-// checkQuotedSource refuses to drop quotes that earlier events may have in their source. Inboxes would take a repeated event
-// for a new one.
+// checkQuotedSource fails the start if earlier events may have a source with quotes. Without the quotes, inboxes wouldn't
+// recognize repeats of those events.
 func checkQuotedSource(e *endpoints.Conns, cp *record.Checkpoint) error {
 	quoted := e.Config.Source.Quoted
 	hasRunBefore := cp != nil && cp.Phase != record.Creating

@@ -28,7 +28,7 @@ func TestErrorsAreExplained(t *testing.T) {
 // Every message that docs/errors.md explains is one of the program.
 func TestErrorsExist(t *testing.T) {
 	var program strings.Builder
-	for _, folder := range listPackages(t, "-deps", ".") {
+	for _, folder := range append(listPackages(t, "-deps", "."), "inbox") {
 		program.WriteString(strings.ReplaceAll(sources(t, folder), `\"`, `"`))
 	}
 	for _, row := range regexp.MustCompile("(?m)^(?:\\| |- )(`.*?`)(?: \\||:|$)").FindAllStringSubmatch(readFile(t, filepath.Join("docs", "errors.md")), -1) {
@@ -46,7 +46,7 @@ func TestErrorsExist(t *testing.T) {
 func folders(t *testing.T) []string {
 	t.Helper()
 	parts := slices.DeleteFunc(relayParts(t), func(folder string) bool { return folder == "internal/relay/rowread" })
-	return append(parts, "replication", "decoder", "sink", "sink/message", "checkpoint", "migrations", "internal/cli", "internal/ops",
+	return append(parts, "inbox", "replication", "decoder", "sink", "sink/message", "checkpoint", "migrations", "internal/cli", "internal/ops",
 		"internal/ops/checks", "internal/ops/facts", "internal/outbox", "internal/recovery", "internal/recovery/restore", "internal/relay")
 }
 
