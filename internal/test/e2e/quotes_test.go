@@ -13,7 +13,7 @@ func TestQuotedValuesLoseTheirQuotes(t *testing.T) {
 	b := setup(t)
 	var ids []string
 	for range 2 { // the second start finds the first one's checkpoint
-		r := b.startCommand(`STREAM="EVENTS"`, `SOURCE='/shop'`)
+		r := b.streaming(`STREAM="EVENTS"`, `SOURCE='/shop'`)
 		ids = append(ids, b.insert(1)...)
 		if source := b.requireStream(ids)[len(ids)-1].Header.Get("ce-source"); source != "/shop" {
 			t.Errorf("the source is %s", source)
@@ -32,8 +32,10 @@ func TestQuotesThatAnEarlierReleaseKeptAreNotDropped(t *testing.T) {
 		{"publication", `PUBLICATION="events"`, `PUBLICATION='"events"'`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
 			binary := testenv.ReleaseBinary(t, release120)
 			b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
+			b.env = b.with("NATS_USER=", "NATS_PASSWORD=") // the relay's user may create no other stream than EVENTS
 			requireEnd(t, testenv.StartBinary(t, binary, b.with(c.given), "migrate"), 0)
 			old := testenv.StartBinary(t, binary, b.with(c.given))
 			old.WaitLog("msg=streaming")
@@ -43,12 +45,13 @@ func TestQuotesThatAnEarlierReleaseKeptAreNotDropped(t *testing.T) {
 			}
 			requireEnd(t, testenv.StartRelay(t, b.with(c.remedy), "migrate"), 0)
 
-			requireEnd(t, b.start(c.given), 1, "OUTBOX_"+c.remedy)
-			r := b.startCommand(c.remedy)
+			requireEnd(t, testenv.StartRelay(t, b.with(c.given)), 1, "OUTBOX_"+c.remedy)
+			r := testenv.StartRelay(t, b.with(c.remedy))
+			r.WaitLog("msg=streaming")
 			b.insert(1)
 			requireEnd(t, testenv.StartRelay(t, b.with(c.remedy), "wait"), 0)
 			requireLeaves(t, r)
-			requireEnd(t, b.start(c.given), 1, "OUTBOX_"+c.remedy)
+			requireEnd(t, testenv.StartRelay(t, b.with(c.given)), 1, "OUTBOX_"+c.remedy)
 		})
 	}
 }

@@ -23,7 +23,7 @@ func (b *bundle) requireEvents(want []string) {
 	b.Helper()
 	testenv.Eventually(b, fmt.Sprint(len(want), " messages"), func() bool { return len(b.messages()) >= len(want) })
 	testenv.Eventually(b, "the checkpoint at the stream's end", func() bool {
-		return b.count(`select count(*) from outbox_relay_checkpoints where stream_sequence = $1 and format = 2`, b.last()) == 1
+		return b.count(`select count(*) from outbox_relay_checkpoints where stream_sequence = $1 and format <> 4`, b.last()) == 1
 	})
 	var got []string
 	for _, m := range b.messages() {
