@@ -96,6 +96,9 @@ func owned(tb testing.TB, start func(context.Context) (*pgserver.Cluster, error)
 		tb.Fatalf("start Postgres: %v", err)
 	}
 	tb.Cleanup(func() {
+		if crash := c.FindSegfault(); crash != "" {
+			tb.Errorf("a process of Postgres has crashed:\n%s", crash)
+		}
 		if tb.Failed() {
 			tb.Logf("end of the log of Postgres:\n%s", c.LogTail())
 		}

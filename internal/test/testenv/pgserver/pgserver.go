@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"sync"
 	"syscall"
@@ -343,6 +344,16 @@ func (c *Cluster) LogTail() string {
 		return err.Error()
 	}
 	return string(log[max(0, len(log)-4<<10):])
+}
+
+// segfault matches the log's line about a segmentation fault, and the following lines, which have the statement.
+var segfault = regexp.MustCompile(`.*was terminated by signal 11.*(\n.*){0,40}`)
+
+// FindSegfault returns the log's report of the first segmentation fault, or an empty string. The server restarts by itself
+// after one, so a test of faults wouldn't notice it.
+func (c *Cluster) FindSegfault() string {
+	log, _ := os.ReadFile(c.LogFile())
+	return string(segfault.Find(log))
 }
 
 func (c *Cluster) data() string { return filepath.Join(c.dir, "data") }
