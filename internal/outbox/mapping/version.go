@@ -59,17 +59,22 @@ func (t Table) HasVersion(version string) string {
 }
 
 // HasVersionIn is HasVersion for a list with the columns id and version. Postgres hashes the list, and computes a digest only
-// where xmin proves nothing.
+// where xmin proves nothing. The list goes through array_agg and unnest so that it looks small enough for a hash table.
+//
+// Don't use array(select ...) here. If a row changes before it is locked, Postgres checks the condition again. If only that check
+// runs such a subquery, Postgres forgets its result, and crashes at the next changed row in another partition.
+//
+// Source: EvalPlanQualBegin in src/backend/executor/execMain.c; seen on 15.18.
 func (t Table) HasVersionIn(list string) string {
 	id := t.ID() + ` collate "default"`
 	isListed := func(value, part string) string {
-		return "(" + id + ", " + value + ") in (select * from unnest(array(select id from " + list + "), array(select " + part + " from " + list + ")))"
+		return "(" + id + ", " + value + ") in (select unnest(array_agg(id)), unnest(array_agg(" + part + ")) from " + list + ")"
 	}
 	hasXmin := "false"
 	if !t.NoSystemColumns {
 		hasXmin = isListed("e.xmin::text", xminOf("version"))
 	}
-	return "case when " + hasXmin + " then true when " + id + " in (select unnest(array(select id from " + list + " where version = ''))) then true else " +
+	return "case when " + hasXmin + " then true when " + id + " in (select unnest(array_agg(id)) from " + list + " where version = '') then true else " +
 		isListed(t.Digest(), digestOf("version")) + " end"
 }
 
