@@ -1,10 +1,6 @@
 package sink
 
 import (
-	"errors"
-	"strings"
-	"testing"
-
 	"outbox-relay/internal/event"
 	"outbox-relay/sink/message"
 )
@@ -25,14 +21,3 @@ func sample() *event.Event {
 }
 
 const anyLimit = 1 << 30
-
-func requireRejection(t *testing.T, err error, want string) {
-	t.Helper()
-	var rejection *message.RejectedError
-	switch {
-	case want == "" && err != nil:
-		t.Errorf("refused: %v", err)
-	case want != "" && (!errors.As(err, &rejection) || !strings.Contains(rejection.Reason, want)):
-		t.Errorf("got %v, want a message.RejectedError with %q", err, want)
-	}
-}

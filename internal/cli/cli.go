@@ -62,7 +62,7 @@ func newRootCommand(build Build, std streams) *cobra.Command {
 	root.SetErr(std.err)
 	root.SetHelpCommand(help)
 	root.SetHelpFunc(func(cmd *cobra.Command, _ []string) { cmd.Print(formatCommandHelp(cmd)) })
-	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return newUsageError(cmd, err.Error()) })
+	root.SetFlagErrorFunc(explainFlagError)
 	return root
 }
 

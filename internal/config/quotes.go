@@ -28,7 +28,7 @@ func RemoveQuotes() {
 	for _, v := range Variables() {
 		given := strings.TrimSpace(os.Getenv(v.Name))
 		inner, isEnclosed := unquote(given)
-		if isEnclosed && !secretVariable.MatchString(v.Name) && !isQuotedSQLName(v.Name, given) {
+		if isEnclosed && !mayBeSecretWithQuotes(v.Name, given) && !isQuotedSQLName(v.Name, given) {
 			givenWithQuotes[v.Name] = given
 			_ = os.Setenv(v.Name, inner) // the name is valid
 		}
@@ -43,6 +43,14 @@ func unquote(value string) (inner string, isEnclosed bool) {
 	}
 	parsed, err := envparse.Parse(strings.NewReader("VALUE=" + value))
 	return parsed["VALUE"], err == nil
+}
+
+// mayBeSecretWithQuotes reports whether the quotes around a value can be part of a password or token. The HTTP token can't have
+// double quotes.
+func mayBeSecretWithQuotes(variable, value string) bool {
+	isEmpty := len(value) == len(`""`)
+	isInvalid := variable == prefix+"_HTTP_TOKEN" && value[0] == '"'
+	return secretVariable.MatchString(variable) && !isEmpty && !isInvalid
 }
 
 // isQuotedSQLName reports whether the quotes around a value are SQL's, as in "EventType". Around a list or a qualified name,

@@ -26,6 +26,8 @@ func TestEnclosingQuotesAreRemoved(t *testing.T) {
 		"NATS_USER":        {`relay`, `relay`},
 		"NATS_PASSWORD":    {`"secret"`, `"secret"`},
 		"NATS_CA":          {"'" + path + "'", path},
+		"NATS_TOKEN":       {`""`, ``},
+		"HTTP_TOKEN":       {`"0123456789abcdef"`, `0123456789abcdef`},
 		"HTTP_ADDR":        {`""`, ``},
 		"STREAM_MAX_AGE":   {` "7 days" `, `7 days`},
 	}
