@@ -34,7 +34,7 @@ var (
 	// imageName matches the name of an image that has no tag. Only its registry may have a port.
 	imageName = regexp.MustCompile(`^([a-z0-9.-]+:\d+/)?[a-z0-9][a-z0-9._/-]*$`)
 	// npmFiles matches the files of the inbox's npm package, as its package.json names them.
-	npmFiles = regexp.MustCompile(`^(js/.*|inbox\.sql|package\.json|LICENSE)$`)
+	npmFiles = regexp.MustCompile(`^(js/.*|inbox\.sql|add_source\.sql|package\.json|LICENSE)$`)
 	// imageValue matches the line of image.repository in the chart's values.
 	imageValue = regexp.MustCompile(`(?m)^  repository: .*$`)
 )

@@ -19,7 +19,7 @@ import (
 
 // statements are those whose answer depends on the history. Each is known by a text that only it has. Their answers
 // are rows of Go values.
-var statements = slices.Concat(rowStatements, commitStatements, recentStatements, tableStatements, []model{
+var statements = slices.Concat(rowStatements, commitStatements, tableStatements, recentStatements, []model{
 	{"select facts, ", (*statementCall).readFacts},
 	{" as lost from ", none},
 	{"select id from landed", none}, // No history parks an event whose copy can still arrive.
