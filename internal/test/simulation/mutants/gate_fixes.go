@@ -3,6 +3,11 @@ package main
 // undoneFixes take back the fixes of code in the table "Check first" of CHANGELOG.md.
 var undoneFixes = []guardedFault{
 	{
+		fault{"rows: the recheck of a changed row runs a subquery of its own", "internal/outbox/mapping/version.go",
+			`unnest(array_agg(id)) from " + list + " where version = '')`, `unnest(array(select id from " + list + " where version = '')))`},
+		endToEnd("TestRowsOfTwoPartitionsChangeDuringTheirMark"),
+	},
+	{
 		fault{"inbox: a handler can commit", "inbox/transaction.go",
 			"cursor with hold for", "cursor for"},
 		guard{"internal/test/examples", "TestInboxInGo"},
