@@ -22,6 +22,6 @@ var brokenCommitGate = []guardedFault{
 	},
 	{
 		fault{"commit gate: an admitted event overtakes a waiting one", pipeline + "queue.go", " && len(q.inserts) == 0 && ", " && "},
-		wholeHistories,
+		stories,
 	},
 }
