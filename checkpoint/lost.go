@@ -65,14 +65,22 @@ func (s *Store) EndRefill(ctx context.Context) error {
 	return s.change(ctx, "end the refill of the", `format = `+s.formatSQL(), ``, pgx.NamedArgs{})
 }
 
-// ListLost returns up to limit messages that the refill sends next, after the given number of them. They all have the same Refill.
-func (s *Store) ListLost(ctx context.Context, offset, limit int) ([]record.LostMessage, error) {
+// ListLost returns up to limit messages that the refill sends next. They all have the same Refill.
+func (s *Store) ListLost(ctx context.Context, limit int) ([]record.LostMessage, error) {
 	rows, _ := s.conn.Query(ctx, s.sql(`select sequence, coalesce(id, ''), coalesce(run, ''), coalesce(version, '') as lost_version, refill from {lost}
-		where slot = $1 and refill = (select max(refill) from {lost} where slot = $1) order by sequence offset $2 limit $3`), s.table.Slot, offset, limit)
+		where slot = $1 and refill = (select max(refill) from {lost} where slot = $1) order by sequence limit $2`), s.table.Slot, limit)
 	messages, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (m record.LostMessage, err error) {
 		m.Former, err = scanMessage(row, &m.Refill)
 		return m, err
 	})
+	return messages, s.explain("read the lost messages of the", err)
+}
+
+// ListAllLost returns up to limit messages that wait in any refill, after the given number of them.
+func (s *Store) ListAllLost(ctx context.Context, offset, limit int) ([]record.Message, error) {
+	rows, _ := s.conn.Query(ctx, s.sql(`select sequence, coalesce(id, ''), coalesce(run, ''), coalesce(version, '') as any_lost_version from {lost}
+		where slot = $1 order by refill, sequence offset $2 limit $3`), s.table.Slot, offset, limit)
+	messages, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (record.Message, error) { return scanMessage(row) })
 	return messages, s.explain("read the lost messages of the", err)
 }
 

@@ -1,5 +1,5 @@
 // Package checkpoint keeps the durable record of how far the stream has followed the outbox. It owns the
-// checkpoint's position and the tables that move with it: history, batches, backlog, leftovers, recent and lost. The packages
+// checkpoint's position and the tables that move with it: history, batches, backlog, leftovers, recent, lost and holds. The packages
 // provenance, tableset and skipped own the other records; docs/internals.md lists the writers of each table.
 //
 // It promises that checkpoint and rows never contradict each other. One statement moves the checkpoint and
@@ -12,6 +12,7 @@
 //   - batch.go and backlog.go record which rows of the table are being published, and history.go the older
 //     checkpoints.
 //   - recent.go lists the messages of the last minutes, and lost.go those that must be sent again.
+//   - holds.go lists each aggregate's parked events.
 //   - report.go, park.go and drop.go are for the commands of an operator.
 //   - tracker.go shares a tracker.Tracker, which decides what may be recorded, between goroutines.
 package checkpoint

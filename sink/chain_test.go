@@ -30,6 +30,7 @@ type indifferent struct{}
 
 func (indifferent) Stored(window.Stored)                                         {}
 func (indifferent) Rejected(context.Context, uint64, *event.Event, string) error { return nil }
+func (indifferent) CheckHold(*event.Event) error                                 { return nil }
 func (indifferent) Accounted(uint64)                                             {}
 func (indifferent) Others(context.Context, window.Others) error                  { return nil }
 func (indifferent) Claimed(ctx context.Context, look func(context.Context) error) error {

@@ -16,6 +16,9 @@ type Listener interface {
 	// stored then. The chain sends nothing until it returns, and leaves the event out after that. e is
 	// valid until it returns.
 	Rejected(ctx context.Context, index uint64, e *event.Event, reason string) error
+	// CheckHold is called before each transmission, and does no I/O. It returns a *message.RejectedError if the event must be parked
+	// because Rejected was called for an earlier one of its aggregate. It may be called while another method runs.
+	CheckHold(*event.Event) error
 	// Resync is called when the chain is interrupted and starts to compare itself with the stream.
 	Resync(window.Reason)
 	// IsParked reports whether an operator has parked the event.

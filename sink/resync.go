@@ -207,7 +207,7 @@ func (ch *Chain) buildAhead(stream Stream, acknowledged uint64) (c window.Copy, 
 		return c, err
 	}
 	number, e := ch.window.Ahead(time.Now())
-	if e == nil || ch.builder.Build(e, ch.limit.bytes) != nil {
+	if e == nil || ch.listener.CheckHold(e) != nil || ch.builder.Build(e, ch.limit.bytes) != nil {
 		return c, nil
 	}
 	return ch.window.PlaceAhead(number, stream.Last, time.Now()), nil
@@ -386,8 +386,8 @@ func (ch *Chain) buildNext(ctx context.Context, from uint64) (number uint64, c w
 			return 0, c
 		}
 	}
-	number, c, fits := ch.placeNext(from, false)
-	if !fits {
+	number, c, isDecided := ch.placeNext(from, false)
+	if !isDecided {
 		if time.Since(ch.limit.asked) > limitValid {
 			_ = ch.refresh(ctx, true) // the resync has just read the stream, so only the server's limit can be old
 		}
@@ -397,19 +397,23 @@ func (ch *Chain) buildNext(ctx context.Context, from uint64) (number uint64, c w
 }
 
 // placeNext is buildNext for an event that may be sent now. An event that fits no message is marked as unfit only
-// if the limit is certain.
-func (ch *Chain) placeNext(from uint64, certain bool) (number uint64, c window.Copy, fits bool) {
+// if the limit is certain. Otherwise isDecided is false.
+func (ch *Chain) placeNext(from uint64, certain bool) (number uint64, c window.Copy, isDecided bool) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	number, e, _ := ch.window.Next(from)
 	if e == nil {
 		return 0, c, true
 	}
+	if err := ch.listener.CheckHold(e); err != nil {
+		ch.window.Unfit(number, err)
+		return 0, c, true
+	}
 	if err := ch.builder.Build(e, ch.limit.bytes); err != nil {
 		if certain {
 			ch.window.Unfit(number, err)
 		}
-		return 0, c, false
+		return 0, c, certain
 	}
 	return number, ch.window.PlaceAgain(number, time.Now()), true
 }

@@ -29,6 +29,8 @@ const (
 type Rejected struct {
 	Event  event.Event
 	Reason string
+	// Hold is the aggregate whose hold the event joins when it is recorded. It is nil if the event joins none, or has joined already.
+	Hold *event.Aggregate
 }
 
 // RefillItem describes a lost message that is sent again or given up. Recording it changes no row of the outbox.

@@ -47,7 +47,7 @@ grant select on outbox_relay_secret, outbox_relay_readers, outbox_relay_deferred
 grant execute on function outbox_relay_emit_deferred(regclass, name) to relay;
 grant execute on function outbox_relay_publication_state(name, regclass), outbox_relay_check_partition_key(regclass) to relay;
 grant select, insert, update, delete on outbox_relay_leftovers, outbox_relay_history, outbox_relay_batches, outbox_relay_backlog, outbox_relay_skipped,
-    outbox_relay_changes, outbox_relay_recent, outbox_relay_lost to relay;
+    outbox_relay_changes, outbox_relay_recent, outbox_relay_lost, outbox_relay_holds to relay;
 
 -- Only with OUTBOX_AFTER_PUBLISH=delete, or OUTBOX_RETENTION:
 -- grant delete on events to relay;

@@ -8,7 +8,7 @@ import (
 
 // This file has the codes with which some stored reasons of parked events begin.
 
-// ParkCode is the beginning of a reason on which a decision depends. Every release has stored these values and reads them, so they
+// ParkCode is the beginning of a reason on which a decision depends. Later releases read these values, so they
 // must never change. The rest of a reason is for people.
 type ParkCode string
 
@@ -17,6 +17,8 @@ const (
 	ParkedAsDuplicate ParkCode = "duplicate id"
 	// ParkedByHand says that an operator has parked the event, maybe before the relay has read it.
 	ParkedByHand ParkCode = "parked by hand"
+	// ParkedAsFollower says that an earlier event of the same aggregate is parked. The rest of the reason is that event's id.
+	ParkedAsFollower ParkCode = "behind a parked event"
 )
 
 // Reason returns the reason to store. detail may be empty.

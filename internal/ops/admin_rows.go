@@ -11,6 +11,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/ops/checks"
 	"outbox-relay/internal/ops/facts"
 	"outbox-relay/internal/ops/figure"
 	"outbox-relay/internal/outbox"
@@ -166,7 +167,7 @@ func (a Admin) printParkedRows(ctx context.Context, f *facts.Set) {
 	case err != nil:
 		printLine(a.Out, parkedUncounted, err)
 	case parked.Count > 0:
-		printLine(a.Out, "Not published: %s%s parked.", figure.AtLeast(parked.IsExact), figure.RowsAre(parked.Count))
+		printLine(a.Out, "Not published: %s%s.", checks.DescribeParked(parked), checks.DescribeFollowers(parked))
 		printAdvice(a.Out, "`outbox-relay status` shows the reason and the remedy.")
 		// Only a table that the application has created can have a poller. Going back to that would leave the parked rows behind.
 		if a.Table.Columns.AsIs || a.Table.Columns.Names != nil {

@@ -22,9 +22,10 @@ const (
 
 // parkedList is the answer of /api/parked.
 type parkedList struct {
-	Failed int64              `json:"failed"` // how many rows have failed
-	Exact  bool               `json:"exact"`  // false: failed is a lower bound
-	Rows   []outbox.FailedRow `json:"rows"`   // the newest of them
+	Failed    int64              `json:"failed"`    // how many rows have failed
+	Followers int64              `json:"followers"` // how many of those only wait behind another
+	Exact     bool               `json:"exact"`     // false: failed is a lower bound
+	Rows      []outbox.FailedRow `json:"rows"`      // see outbox.Parked.Newest
 
 	err error // why there is no list
 }
@@ -35,10 +36,12 @@ func (a Admin) readParked(ctx context.Context) (list parkedList, validFor time.D
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), parkedLimit)
 	defer cancel()
 	a.lockLimit = postgres.CheckLockLimit
-	list.err = a.useAndRetry(ctx, outbox.CensusSettings(), func(conn *pgx.Conn) (err error) {
-		list.Failed, list.Exact, list.Rows, err = a.Table.Failures(ctx, conn, parkedListed)
+	err := a.useAndRetry(ctx, outbox.CensusSettings(), func(conn *pgx.Conn) error {
+		parked, err := a.Table.ReadParked(ctx, conn, parkedListed)
+		list = parkedList{Failed: parked.Count, Followers: parked.Followers, Exact: parked.IsExact, Rows: parked.Newest}
 		return err
 	})
+	list.err = err
 	return list, parkedFresh
 }
 

@@ -21,7 +21,7 @@ type Status struct {
 	Streams      []StreamStatus     `json:"streams,omitzero"` // only with any: those that have acknowledged events, or have the subject of a recent row
 	Consumers    *ConsumersStatus   `json:"consumers"`        // null: the stream could not be read
 	Rows         RowsStatus         `json:"rows"`
-	Failures     []outbox.FailedRow `json:"failures"` // the newest, at most 5
+	Failures     []outbox.FailedRow `json:"failures"` // the newest, at most 5; followers only if nothing else is parked
 	Leftovers    LeftoversStatus    `json:"leftovers"`
 	Batch        *BatchStatus       `json:"batch"`    // the present or the last one; null: there was never any
 	Problems     []Problem          `json:"problems"` // the gravest first; empty: nothing is wrong
@@ -91,8 +91,9 @@ type RowsStatus struct {
 	Published        *int64     `json:"published"`          // null: with keep, or not counted
 	Kept             *int64     `json:"kept"`               // null: without keep, or not counted
 	Failed           *int64     `json:"failed"`             // null: not counted
+	Followers        *int64     `json:"followers"`          // the failed rows that only wait behind an earlier event of their aggregate; null: not counted
 	Exact            bool       `json:"exact"`              // false: pending, scheduled, published and kept are estimated for the rows before the newest
-	FailedExact      bool       `json:"failed_exact"`       // false: failed is a lower bound
+	FailedExact      bool       `json:"failed_exact"`       // false: failed and followers are lower bounds
 	CountedNewest    int64      `json:"counted_newest"`     // rows with the newest ids, which were counted one by one
 	PendingInNewest  *int64     `json:"pending_in_newest"`  // exact, whatever the others are
 	SampledEachPages int64      `json:"sampled_each_pages"` // one of so many pages was read for the other rows; 0: there are none

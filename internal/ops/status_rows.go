@@ -42,6 +42,7 @@ func (s *Status) countRows(ctx context.Context, f *facts.Set) error {
 		s.Rows.Scheduled = &census.Scheduled
 	}
 	s.Rows.Failed = &parked.Count
+	s.Rows.Followers = &parked.Followers
 	s.Rows.FailedExact = parked.IsExact
 	s.Failures = append(s.Failures, parked.Newest...)
 	return nil

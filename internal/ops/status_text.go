@@ -187,7 +187,12 @@ func (s *Status) rowsText(r *report) {
 	about("scheduled", rows.Scheduled)
 	about("published", rows.Published)
 	about("kept", rows.Kept)
-	count("parked", rows.Failed, rows.FailedExact, "at least about ")
+	if rows.Followers != nil && *rows.Followers > 0 {
+		count("parked", new(*rows.Failed-*rows.Followers), rows.FailedExact, "at least ")
+		count("followers", rows.Followers, rows.FailedExact, "at least about ")
+	} else {
+		count("parked", rows.Failed, rows.FailedExact, "at least about ")
+	}
 	if rows.Exact {
 		return
 	}

@@ -35,7 +35,8 @@ func (a Admin) Wait(ctx context.Context) error {
 		w.conn = conn
 		w.relay = inspect.WatchRelay(conn, a.Table)
 		// Deferred events get their place in WAL first, so that they are before the mark.
-		for _, step := range []func(context.Context) error{w.listPending, w.awaitDeferred, w.awaitMark, w.listUnswept, w.awaitPending, w.printVerdict} {
+		steps := []func(context.Context) error{w.listPending, w.awaitDeferred, w.awaitMark, w.listUnswept, w.awaitPending, w.awaitFollowers, w.printVerdict}
+		for _, step := range steps {
 			if err := w.runStep(ctx, step); err != nil {
 				return err
 			}

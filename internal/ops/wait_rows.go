@@ -2,9 +2,13 @@ package ops
 
 import (
 	"context"
+	"maps"
 	"slices"
+	"time"
 
+	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/skipped"
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/outbox/sweep"
@@ -96,5 +100,27 @@ func (w *waiter) awaitPending(ctx context.Context) error {
 			}
 		}
 		return true, nil
+	})
+}
+
+// awaitFollowers waits while the relay publishes followers, as it does after a retry. It gives up once they stand still, since
+// they are parked, and the verdict says so.
+func (w *waiter) awaitFollowers(ctx context.Context) error {
+	store := checkpoint.NewStore(w.conn, w.admin.Table)
+	aggregates, err := store.ListHeldAggregates(ctx)
+	if err != nil || len(aggregates) == 0 {
+		return err
+	}
+	var before map[event.Aggregate]string
+	var moved time.Time
+	return w.poll(ctx, true, func() (bool, error) {
+		unblocked, err := store.FindUnblocked(ctx, aggregates)
+		maps.DeleteFunc(unblocked, func(_ event.Aggregate, first string) bool { return first == "" })
+		if !maps.Equal(unblocked, before) {
+			moved = time.Now()
+		}
+		before = unblocked
+		aggregates = slices.Collect(maps.Keys(unblocked))
+		return len(unblocked) == 0 || time.Since(moved) > stallTime, err
 	})
 }

@@ -45,51 +45,70 @@ type FailedRow struct {
 	Attempts      int       `json:"failed_attempts"`
 }
 
-// Failures counts the failed rows and lists the newest of them, at most list. It finds them by the index on
-// failed_at, which also has rows that failed once and were retried since. Where it has more than
-// CensusFailed, it looks at the newest and the oldest of these; exact is false then, and failed is a lower bound.
-func (t Table) Failures(ctx context.Context, conn *pgx.Conn, list int) (failed int64, exact bool, newest []FailedRow, err error) {
-	tables := t.set()
-	exact, newest = true, []FailedRow{}
-	lists, err := postgres.ReadEach(ctx, conn, tables.tables, func(ctx context.Context, conn postgres.Queryer, one Table) ([]FailedRow, error) {
-		n, all, rows, err := one.readFailures(ctx, conn, list)
-		for i := range rows {
-			rows[i].ID = tables.storedID(Part{Table: one}, rows[i].ID)
-		}
-		failed += n
-		exact = exact && all
-		return rows, err
-	})
-	if err != nil {
-		return 0, false, nil, err
-	}
-	newest = append(newest, slices.Concat(lists...)...)
-	slices.SortStableFunc(newest, func(a, b FailedRow) int { return b.FailedAt.Compare(a.FailedAt) })
-	return failed, exact, newest[:min(list, len(newest))], nil
+// Parked counts the parked rows, and has some of them.
+type Parked struct {
+	// Count includes the followers.
+	Count int64
+	// Followers counts the rows that are parked only because an earlier event of their aggregate is.
+	Followers int64
+	// IsExact is false if the counts are lower bounds.
+	IsExact bool
+	// Newest has the newest rows that are no followers. It has followers only if no other row is parked in their table.
+	Newest []FailedRow
 }
 
-// readFailures is Failures for one table, with its own ids.
-func (t Table) readFailures(ctx context.Context, conn postgres.Queryer, list int) (failed int64, exact bool, newest []FailedRow, err error) {
+// ReadParked counts the parked rows, and returns up to list of them. It finds them by the index on failed_at, which also has rows
+// that failed once and were retried since. If that index has more than CensusFailed rows, it reads only the newest and the oldest.
+func (t Table) ReadParked(ctx context.Context, conn *pgx.Conn, list int) (Parked, error) {
+	tables := t.set()
+	byTable, err := postgres.ReadEach(ctx, conn, tables.tables, func(ctx context.Context, conn postgres.Queryer, one Table) (Parked, error) {
+		parked, err := one.readOwnParked(ctx, conn, list)
+		for i := range parked.Newest {
+			parked.Newest[i].ID = tables.storedID(Part{Table: one}, parked.Newest[i].ID)
+		}
+		return parked, err
+	})
+	if err != nil {
+		return Parked{}, err
+	}
+	all := Parked{IsExact: true, Newest: []FailedRow{}}
+	for _, parked := range byTable {
+		all.Count += parked.Count
+		all.Followers += parked.Followers
+		all.IsExact = all.IsExact && parked.IsExact
+		all.Newest = append(all.Newest, parked.Newest...)
+	}
+	slices.SortStableFunc(all.Newest, func(a, b FailedRow) int { return b.FailedAt.Compare(a.FailedAt) })
+	all.Newest = all.Newest[:min(list, len(all.Newest))]
+	return all, nil
+}
+
+// readOwnParked is ReadParked for one table, with its own ids.
+func (t Table) readOwnParked(ctx context.Context, conn postgres.Queryer, list int) (parked Parked, err error) {
 	m := t.Mapping()
 	rows := `select f.id, ` + m.Text("aggregate_type") + ` as aggregate_type, ` + m.Text("event_type") + ` as event_type,
 			f.failed_at, ` + m.LastReason() + ` as reason, f.failed_attempts, ` + m.State() + ` as status from ` + m.WithFailures()
 	seen := ` from (with newest as materialized (` + rows + ` where f.failed_at is not null order by f.failed_at desc limit $1)
 		select * from newest union all (` + rows + ` where f.failed_at < (select min(failed_at) from newest) order by f.failed_at limit $1)) as seen`
+	isFollower := fault.ParkedAsFollower.Matches("reason")
 	var looked int
-	err = conn.QueryRow(ctx, `select count(*) filter (where status = 'failed'), count(*)`+seen, CensusFailed).Scan(&failed, &looked)
+	err = conn.QueryRow(ctx, `select count(*) filter (where status = 'failed'), count(*) filter (where status = 'failed' and `+isFollower+`), count(*)`+seen,
+		CensusFailed).Scan(&parked.Count, &parked.Followers, &looked)
 	if err != nil {
-		return 0, false, nil, fmt.Errorf("count the parked rows of %s: %w", t, err)
+		return Parked{}, fmt.Errorf("count the parked rows of %s: %w", t, err)
 	}
-	newest, err = shown(func(text func(string) string) ([]FailedRow, error) {
+	parked.IsExact = looked < CensusFailed
+	newest, err := shown(func(text func(string) string) ([]FailedRow, error) {
 		// One character more than is shown leaves it to Cut to mark the end.
 		beginning := func(column string) string { return text(fmt.Sprintf("left(%s, %d)", column, quote.MaxReason+1)) }
 		rows, _ := conn.Query(ctx, `select `+text("id")+`, `+beginning("aggregate_type")+`, `+beginning("event_type")+`, failed_at,
 				`+beginning("reason")+`, failed_attempts`+seen+`
-			where status = 'failed' order by failed_at desc limit $2`, CensusFailed, list)
+			where status = 'failed' and ($3 or not `+isFollower+`) order by failed_at desc limit $2`, CensusFailed, list, parked.Followers == parked.Count)
 		return pgx.CollectRows(rows, pgx.RowToStructByPos[FailedRow])
 	})
 	for i, row := range newest {
 		newest[i].AggregateType, newest[i].EventType, newest[i].Reason = quote.Cut(row.AggregateType), quote.Cut(row.EventType), quote.CutReason(row.Reason)
 	}
-	return failed, looked < CensusFailed, newest, fault.Wrap(err, "list the parked rows of %s", t)
+	parked.Newest = newest
+	return parked, fault.Wrap(err, "list the parked rows of %s", t)
 }

@@ -92,7 +92,7 @@ func (b *bundle) survey(conn *pgx.Conn) mapping.Census {
 	b.must(err)
 	census, err := b.table.Census(b.Context(), conn, time.Time{})
 	b.must(err)
-	_, _, _, err = b.table.Failures(b.Context(), conn, 5)
+	_, err = b.table.ReadParked(b.Context(), conn, 5)
 	b.must(err)
 	return census
 }
@@ -190,7 +190,8 @@ func TestFailures(t *testing.T) {
 	b.exec(`update events set status = 'failed', failed_attempts = 2, failed_reasons = array['first', 'last ' || right(id, 3)],
 		failed_at = now() - make_interval(secs => (select n from unnest($1::text[]) with ordinality u(i, n) where i = id)) where id = any ($1)`, ids[:7])
 	b.exec(`update events set status = 'published' where id = $1`, ids[0]) // retried since
-	failed, exact, newest, err := b.table.Failures(t.Context(), b.relay, 5)
+	parked, err := b.table.ReadParked(t.Context(), b.relay, 5)
+	failed, exact, newest := parked.Count, parked.IsExact, parked.Newest
 	b.must(err)
 	if failed != 6 || !exact || len(newest) != 5 {
 		t.Fatalf("%d failed (exactly: %v): %+v", failed, exact, newest)

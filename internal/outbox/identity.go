@@ -22,8 +22,14 @@ func (t Table) CheckIdentity(ctx context.Context, conn *pgx.Conn) error {
 	m := t.Mapping()
 	row := m.IsAmong("array(select null::text)") // the planner can't tell that it finds none
 	statements := []string{`with ` + m.Publish("published", row) + `, ` + m.Fail("failed", row, "null::jsonb", "null::jsonb") + ` select`}
-	for _, own := range t.ownTables() {
-		statements = append(statements, `update `+own+` set slot = slot where slot = ''`)
+	for _, own := range postgres.OwnTables {
+		column := "slot"
+		if own.Scope == postgres.OutboxScope {
+			column = "id"
+		}
+		if own.Required {
+			statements = append(statements, fmt.Sprintf(`update %s set %[2]s = %[2]s where %[2]s = ''`, t.Kept(own.Name), column))
+		}
 	}
 	for _, statement := range statements {
 		_, err := conn.Exec(ctx, `explain `+statement)

@@ -26,7 +26,7 @@ type Failure struct {
 }
 
 // Due lists the failures whose time has come, at most limit, oldest first, behind the place after (zero
-// value: from the beginning), without the ids in except and without rows that somebody has locked. It finds them by the
+// value: from the beginning), without followers, the ids in except, and rows that somebody has locked. It finds them by the
 // index on failed_at: the condition on that alone is repeated for it, with the shortest pause that any row can have.
 func (r Retries) Due(ctx context.Context, conn *pgx.Conn, t Table, after Failure, except []string, limit int) ([]Failure, error) {
 	args := pgx.NamedArgs{"backoff": r.Backoff, "attempts": r.Attempts, "except": except}
@@ -37,11 +37,11 @@ func (r Retries) Due(ctx context.Context, conn *pgx.Conn, t Table, after Failure
 	}
 	m := t.Mapping()
 	rows, _ := conn.Query(ctx, fmt.Sprintf(`select f.id, f.failed_at from %s
-		where f.failed_at <= now() - @backoff::interval and %s = 'failed'%s
+		where f.failed_at <= now() - @backoff::interval and %s = 'failed' and not %s%s
 			and f.retried_attempts < @attempts
 			and extract(epoch from now() - f.failed_at) >= extract(epoch from @backoff::interval) * 2 ^ least(f.retried_attempts, 100)
 			and f.id <> all (coalesce(@except::text[], '{}'))
-		order by f.failed_at, %s limit %d%s`, m.WithFailures(), m.State(), behind, t.order(), limit, m.Lock("pending", "skip locked")), args)
+		order by f.failed_at, %s limit %d%s`, m.WithFailures(), m.State(), m.IsFollower(), behind, t.order(), limit, m.Lock("pending", "skip locked")), args)
 	due, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Failure])
 	return due, fault.Wrap(err, "look for parked rows of %s", t)
 }

@@ -23,6 +23,8 @@ type RowState struct {
 	Status   string
 	Attempts int    // retried_attempts
 	Version  string // in its stored form; empty unless the relay follows rows
+	// IsFollower is true if the row is due, and is parked only because an earlier event of its aggregate is.
+	IsFollower bool
 }
 
 // RowStates reads the states of the rows with these ids. An id that is not in the result
@@ -31,13 +33,16 @@ func (t Table) RowStates(ctx context.Context, conn *pgx.Conn, ids []string) (map
 	states := make(map[string]RowState, len(ids))
 	tables := t.set()
 	for _, part := range tables.split(ids) {
+		m := part.Table.Mapping()
 		version := "''"
 		if t.Columns.FollowsRows {
-			version = part.Table.Mapping().Version()
+			version = m.Version()
 		}
-		err := part.Table.lookUp(ctx, conn, part.IDs, part.Table.ID("e")+" as id, "+part.Table.stateColumns()+", "+version+" as version", func(r pgx.CollectableRow) (id string, err error) {
+		columns := part.Table.ID("e") + " as id, " + part.Table.stateColumns() + ", " + version + " as version, " +
+			m.IsFollower() + " and " + m.IsDue() + " as is_follower"
+		err := part.Table.lookUp(ctx, conn, part.IDs, columns, func(r pgx.CollectableRow) (id string, err error) {
 			var state RowState
-			err = r.Scan(&id, &state.Status, &state.Attempts, &state.Version)
+			err = r.Scan(&id, &state.Status, &state.Attempts, &state.Version, &state.IsFollower)
 			states[tables.storedID(part, id)] = state
 			return id, err
 		})

@@ -56,6 +56,7 @@ var OwnTables = []OwnTable{
 	{Name: "outbox_relay_leftovers", Scope: SlotScope, Required: true, Privileges: readWrite, AddedColumns: []string{"refused", "refused_at", "version"}},
 	{Name: RecentTable, Scope: SlotScope, Required: true, Privileges: readWrite},
 	{Name: "outbox_relay_lost", Scope: SlotScope, Required: true, Privileges: readWrite},
+	{Name: "outbox_relay_holds", Scope: OutboxScope, Required: true, Privileges: readWrite},
 	{Name: SkippedTable, Scope: SlotScope, Privileges: readWrite},
 	{Name: ChangesTable, Scope: SlotScope, Privileges: readWrite},
 	{Name: FailuresTable, Scope: OutboxScope, AsIs: true, Privileges: readWrite, AddedColumns: []string{"version"}},

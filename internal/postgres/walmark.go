@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
 )
 
 // MarkPrefix is that of a mark's logical message. A mark needs no signature, since it publishes nothing.
@@ -21,4 +22,14 @@ func WriteMark(ctx context.Context, conn Queryer) (end pglogrepl.LSN, err error)
 		return 0, fmt.Errorf("write a message to WAL: %w", err)
 	}
 	return ParseLSN(text)
+}
+
+// WriteMessage writes a logical message in a transaction of its own. That commit waits for no standby.
+func WriteMessage(ctx context.Context, conn *pgx.Conn, prefix, content string) error {
+	_, err := conn.Exec(ctx, `select from pg_catalog.set_config('synchronous_commit', 'local', true), pg_catalog.pg_logical_emit_message(true, $1::text, $2::text)`,
+		prefix, content)
+	if err != nil {
+		return fmt.Errorf("write a message to WAL: %w", err)
+	}
+	return nil
 }

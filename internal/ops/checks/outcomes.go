@@ -10,6 +10,7 @@ import (
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/ops/facts"
 	"outbox-relay/internal/ops/figure"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/problem"
 )
 
@@ -39,11 +40,29 @@ func judgeParked(ctx context.Context, f *facts.Set) (Result, error) {
 	if parked.Count == 0 {
 		return report(), err
 	}
-	found := &fault.Error{What: figure.AtLeast(parked.IsExact) + figure.RowsAre(parked.Count) + " parked", Shell: "outbox-relay retry --all"}
+	found := &fault.Error{What: DescribeParked(parked), Shell: "outbox-relay retry --all"}
 	if len(parked.Newest) > 0 {
 		found.What += ", such as " + quote.Cut(parked.Newest[0].ID) + ": " + quote.Cut(parked.Newest[0].Reason)
 	}
+	found.What += DescribeFollowers(parked)
 	return report(found), err
+}
+
+// DescribeParked says how many rows are parked. It counts followers only if nothing else is parked.
+func DescribeParked(parked outbox.Parked) string {
+	atLeast := figure.AtLeast(parked.IsExact)
+	if parked.Followers == parked.Count {
+		return atLeast + figure.RowsAre(parked.Count) + " parked behind an earlier event"
+	}
+	return atLeast + figure.RowsAre(parked.Count-parked.Followers) + " parked"
+}
+
+// DescribeFollowers returns a sentence about the followers of other parked rows, with a semicolon before it. It is empty if there are none.
+func DescribeFollowers(parked outbox.Parked) string {
+	if parked.Followers == 0 || parked.Followers == parked.Count {
+		return ""
+	}
+	return "; " + figure.AtLeast(parked.IsExact) + figure.RowsAre(parked.Followers) + " held behind, until you retry or delete the first of each aggregate"
 }
 
 func judgeKeptEvents(p checkpoint.Progress, _ facts.Settings) Result {

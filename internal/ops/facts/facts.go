@@ -96,7 +96,7 @@ type Set struct {
 	Trigger     Fact[outbox.Trigger]
 	Publication Fact[outbox.PublicationFaults]
 	Census      Fact[mapping.Census]
-	Parked      Fact[Parked]
+	Parked      Fact[outbox.Parked]
 	Samples     Fact[[]rowread.SubjectSample]
 
 	// Slot is nil if it doesn't exist.

@@ -31,14 +31,6 @@ type Tables struct {
 	Missing *fault.Error
 }
 
-// Parked counts the parked rows, and has the newest ones.
-type Parked struct {
-	Count int64
-	// IsExact is false if Count is a lower bound.
-	IsExact bool
-	Newest  []outbox.FailedRow
-}
-
 const (
 	listedParked = 5
 	// StandsAfter is how long the checkpoint may stand still while rows wait. The census finds the oldest pending row that is
@@ -142,8 +134,8 @@ func (r *reader) countRows(ctx context.Context, conn *pgx.Conn, tables outbox.Ta
 	return all, nil
 }
 
-func readParked(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (parked Parked, err error) {
-	parked.Count, parked.IsExact, parked.Newest, err = tables.Failures(ctx, conn, listedParked)
+func readParked(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (outbox.Parked, error) {
+	parked, err := tables.ReadParked(ctx, conn, listedParked)
 	for i := range parked.Newest {
 		parked.Newest[i].FailedAt = parked.Newest[i].FailedAt.UTC()
 	}

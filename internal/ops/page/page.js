@@ -384,12 +384,15 @@ function showParked(list) {
 const whyNoRetry = () => (hasToken ? "This page can't retry, since the relay's Postgres role lacks the privileges." : "Read-only: without OUTBOX_HTTP_TOKEN, this page changes nothing.");
 
 function noteParked(list) {
-  const total = `${list.exact ? "" : "at least "}${count(list.failed)}`;
-  $("attention").firstElementChild.textContent = `${total} parked ${list.failed === 1 ? "event needs" : "events need"} a fix`;
+  const atLeast = list.exact ? "" : "at least ";
+  const causes = list.failed - list.followers || list.failed; // Followers are listed only if nothing else is parked.
+  const total = `${atLeast}${count(causes)}`;
+  $("attention").firstElementChild.textContent = `${total} parked ${causes === 1 ? "event needs" : "events need"} a fix`;
   $("attention").hidden = list.failed === 0;
   const parts = [];
+  if (causes < list.failed) parts.push(`Later events of the same aggregates wait behind these: ${atLeast}${count(list.followers)}.`);
   if (list.failed === 0) parts.push("None.");
-  else if (list.failed > list.rows.length) parts.push(`${total} in all; the newest ${count(list.rows.length)}:`);
+  else if (causes > list.rows.length) parts.push(`${total} in all; the newest ${count(list.rows.length)}:`);
   if (list.failed > 0 && !canRetry) parts.push(`After the fix, run outbox-relay retry as the table's owner. ${whyNoRetry()}`);
   if (!$("retry-all").hidden) parts.unshift("Before you retry all, delete any that must never be sent.");
   $("parked-note").textContent = parts.join(" ");

@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 )
 
@@ -93,6 +94,11 @@ func (t Table) AttemptsOfMany() string {
 // LastReason returns why the row last failed. It is empty if the row never did.
 func (t Table) LastReason() string {
 	return "coalesce(" + t.failure("failed_reasons[cardinality(failed_reasons)]") + ", '')"
+}
+
+// IsFollower returns the condition that the row is parked only because an earlier event of its aggregate is.
+func (t Table) IsFollower() string {
+	return "(" + t.State() + " = 'failed' and " + fault.ParkedAsFollower.Matches(t.LastReason()) + ") is true"
 }
 
 // failure returns a column of the row's failure.

@@ -140,7 +140,6 @@ func (s *Sweeper) Step(ctx context.Context) (time.Duration, error) {
 func (s *Sweeper) sweepTables(ctx context.Context) (published int, err error) {
 	if s.conn == nil || s.conn.IsClosed() {
 		settings := outbox.LookupSettings()
-		settings["synchronous_commit"] = "local"
 		// Planning takes longer than searching a table without pending rows, and that adds up.
 		if len(s.tables) > 1 {
 			settings["plan_cache_mode"] = "force_generic_plan"
@@ -160,10 +159,7 @@ func (s *Sweeper) sweepTables(ctx context.Context) (published int, err error) {
 	if s.hasCaughtUp {
 		find = func() [][]string { return s.findRows(ctx) }
 	}
-	return s.rows.SweepRows(ctx, find, func(prefix, content string) error {
-		_, err := s.conn.Exec(ctx, `select pg_catalog.pg_logical_emit_message(true, $1::text, $2::text)`, prefix, content)
-		return fault.Wrap(err, "ask for swept rows")
-	})
+	return s.rows.SweepRows(ctx, find, func(prefix, content string) error { return postgres.WriteMessage(ctx, s.conn, prefix, content) })
 }
 
 // findRows returns the ids of the rows that are pending and due, grouped by table. If a table's query fails, findRows reports

@@ -73,6 +73,9 @@ func (f *follower) publishRows(inserts []insert) (finished int, _ error) {
 		return 0, err
 	}
 	for i, r := range readings {
+		if err := f.judgeHolds(readings[i:]); err != nil {
+			return i, err
+		}
 		if err := f.publishInsert(r, readings[i+1:], recorded); err != nil {
 			return i, err
 		}
@@ -122,7 +125,35 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 	committed.XID = e.XID
 	committed.Commit = e.Commit
 	committed.Last = e.Last
-	return f.sendRow(was, row, r.page, recorded)
+	f.noteSending(was, row, r.page, recorded)
+	if isParked, err := p.holds.parkIfFollower(was.index, committed); isParked || err != nil {
+		return err
+	}
+	return p.sendRow(was.index, row)
+}
+
+// judgeHolds finds the followers among the rows, if the first row's aggregate may have a parked event.
+func (f *follower) judgeHolds(readings []reading) error {
+	p := f.publisher
+	if first := readings[0]; !first.isPending() || !p.holds.needsVerdict(first.insert.index, &first.row().Event) {
+		return nil
+	}
+	var events []trackedEvent
+	for _, r := range readings {
+		if !r.isPending() {
+			continue
+		}
+		e := r.row().Event
+		e.Position = r.insert.event.Position
+		// An earlier session may have sent the row while it had another aggregate.
+		if aggregateOf(&e) != aggregateOf(&r.insert.event) && p.holds.mayBeHeld(&e) {
+			if err := p.sender.PassedOver(p.ctx, r.insert.index, e.Position.Commit); err != nil {
+				return err
+			}
+		}
+		events = append(events, trackedEvent{r.insert.index, &e})
+	}
+	return p.holds.judge(events)
 }
 
 // noteGoneMessage handles a row that an earlier session has sent, but whose message is no longer in the stream. If the row is
@@ -143,9 +174,9 @@ func (f *follower) noteGoneMessage(was origin, id string, page *rowread.Page) {
 	}
 }
 
-// sendRow sends a row that was read from the table. The caller must first save the row's version for crash recovery, with
-// changes.add and changes.write.
-func (f *follower) sendRow(was origin, row *mapping.Row, page *rowread.Page, recorded uint64) error {
+// noteSending remembers which version of a row is about to be sent or parked. The caller must first save that version for crash
+// recovery, with changes.add and changes.write.
+func (f *follower) noteSending(was origin, row *mapping.Row, page *rowread.Page, recorded uint64) {
 	p := f.publisher
 	e := &row.Event
 	index := was.index
@@ -161,10 +192,6 @@ func (f *follower) sendRow(was origin, row *mapping.Row, page *rowread.Page, rec
 	if f.changes.isDoubtful(was, row) {
 		p.doubts.Store(index, true)
 	}
-	if row.Unprintable != "" {
-		return p.rejectEvent(index, e, row.Unprintable)
-	}
-	return p.sendEvent(index, e)
 }
 
 // sendWithoutRow sends an event with its values from WAL. No row will be marked as published for this event, even if one with

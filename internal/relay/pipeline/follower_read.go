@@ -22,6 +22,11 @@ func (r reading) row() *mapping.Row {
 	return r.page.Rows[r.insert.id]
 }
 
+// isPending reports whether the insert's row is pending and due, and no earlier session has stored it.
+func (r reading) isPending() bool {
+	return r.row() != nil && r.insert.foundAt == 0 && judgeRow(r.row(), r.page, r.insert.event.DueAt) == ""
+}
+
 // tableGroups holds inserts by table. The tables are in the order of their first inserts.
 type tableGroups struct {
 	wanted []rowread.Wanted

@@ -26,6 +26,9 @@ type foundEvents struct {
 	overtaken int
 	// passed counts the events that the publisher has looked up in f.found so far. Access it atomically: the sender's goroutine reads it.
 	passed int64
+	// lastIndex is the tracker's index of the last event in f.found. It is the largest number until the publisher has got there. The
+	// tracker also counts the followers that matching has left out, so its indexes can be higher than those of f.found.
+	lastIndex atomic.Uint64
 	// unmatched holds the stream's messages that matched no event at startup, by id.
 	//
 	// The slot can still deliver their events. For example, after a failover it can deliver a row that was already published
@@ -52,7 +55,7 @@ func (m foundMessage) hasVersion() bool { return m.version != rowversion.Digest{
 //
 // If e is nil, the message's content isn't compared. Pass nil for rows that are published from the table, since startup has
 // already compared those.
-func (f *foundEvents) takeNext(commit pglogrepl.LSN, id []byte, e *event.Event) (m foundMessage, stored bool) {
+func (f *foundEvents) takeNext(index uint64, commit pglogrepl.LSN, id []byte, e *event.Event) (m foundMessage, stored bool) {
 	if f.allPassed() {
 		if len(f.unmatched) == 0 || commit >= f.end {
 			return m, false
@@ -65,12 +68,14 @@ func (f *foundEvents) takeNext(commit pglogrepl.LSN, id []byte, e *event.Event) 
 	}
 	m.sequence, stored = f.found.Stored[int(f.passed)]
 	m.version = f.found.Versions[int(f.passed)]
-	atomic.AddInt64(&f.passed, 1)
+	if atomic.AddInt64(&f.passed, 1) == int64(f.found.Proved) {
+		f.lastIndex.Store(index)
+	}
 	return m, stored
 }
 
 // allowsCheckpointAt reports whether the event with this index is a valid position for the checkpoint. Positions within a run
 // of events that were stored out of order are not valid. See foundEvents for an example.
 func (f *foundEvents) allowsCheckpointAt(index uint64) bool {
-	return f.overtaken < 0 || index < uint64(f.overtaken) || index+1 >= uint64(f.found.Proved)
+	return f.overtaken < 0 || index < uint64(f.overtaken) || index >= f.lastIndex.Load()
 }

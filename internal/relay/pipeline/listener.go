@@ -66,16 +66,6 @@ func (p *publisher) isDoubtful(index uint64) bool {
 	return found
 }
 
-// Rejected parks an event that the stream can never accept. It waits until that is recorded in Postgres, because only then may
-// later events be sent. It implements sink.Listener.
-func (p *publisher) Rejected(ctx context.Context, index uint64, e *event.Event, reason string) error {
-	if err := p.park(ctx, index, e, reason); err != nil {
-		return err
-	}
-	p.journal.Hurry()
-	return p.tracker.WaitRecorded(ctx, index)
-}
-
 // Foreign is called when the sender finds another publisher's messages in the stream. It records that fact in the checkpoint,
 // before the sender continues. It implements sink.Listener.
 func (p *publisher) Foreign(ctx context.Context, messages int) error {

@@ -8,6 +8,7 @@ package pipeline
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -40,6 +41,7 @@ type Config struct {
 	CommittedRows CommittedRows
 	BacklogList   BacklogList
 	LostList      LostList
+	HoldList      HoldList
 	Catalog       Catalog
 	Tracer        Tracer
 	Tracker       *checkpoint.Tracker
@@ -73,6 +75,8 @@ type Config struct {
 
 	// Checkpoint is the checkpoint at the start of the session.
 	Checkpoint record.Checkpoint
+	// Holds says which aggregates have parked events at the start of the session.
+	Holds record.Holds
 	// Batch is a batch of table rows that an earlier session left unfinished, if any.
 	Batch record.TableBatch
 	// Backlog yields the ids of the rows to backfill. It is nil if there is no backfill, or if these ids are already stored in Postgres.
@@ -118,6 +122,8 @@ func New(c Config) *Pipeline {
 		halt: c.Halt, onlyRecords: c.OnlyRecords, position: c.Checkpoint.Position, followsRows: columns.FollowsRows, takesOver: c.TakesOver,
 		byTime: slices.ContainsFunc(c.Tables.All(), func(t outbox.Table) bool { return t.ByTime }),
 		found:  foundEvents{found: c.Found, overtaken: c.Found.Overtaken(), unmatched: c.Unmatched, end: c.Earlier.End, columns: columns}}
+	p.found.lastIndex.Store(math.MaxUint64)
+	p.holds = newHolds(p, c)
 	p.lastStored.Store(c.Stream.Last)
 	p.hasRegularPublisher.Store(c.HasRegularPublisher)
 	p.others.Store(&c.Checkpoint.Others)

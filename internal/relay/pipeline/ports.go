@@ -167,14 +167,31 @@ type BacklogList interface {
 
 // LostList is the durable list of the lost messages that a refill sends again. A message leaves it when its outcome is recorded.
 type LostList interface {
-	// ListLost returns a page of the list, after the given number of messages. It is empty if no message is left there.
-	ListLost(ctx context.Context, offset int) ([]record.LostMessage, error)
+	// ListLost returns the page of messages that is sent next. It is empty if no message is left.
+	ListLost(context.Context) ([]record.LostMessage, error)
+	// ListAllLost returns a page of the list, after the given number of messages. It includes those of earlier power cuts.
+	ListAllLost(ctx context.Context, offset int) ([]record.Message, error)
 	// ListStored returns a page of the recent messages that the stream has, the newest first.
 	ListStored(context.Context) ([]record.Message, error)
 	// NoteGivenUp records for the operator that a lost event can't be sent again. Call it before the event gets its outcome.
 	NoteGivenUp(ctx context.Context, name string) error
 	// EndRefill records that the list is empty.
 	EndRefill(context.Context) error
+}
+
+// HoldList is the durable list of each aggregate's parked events. An event joins it with its outcome, unless ListAhead has added it.
+type HoldList interface {
+	// Trim returns the first entries of the aggregates' holds, up to the number that limits has for each. It deletes finished entries.
+	Trim(ctx context.Context, limits map[event.Aggregate]int) (map[event.Aggregate][]record.HoldEntry, error)
+	// ReadStates returns the state of the row of each id, whether or not that id has an entry.
+	ReadStates(ctx context.Context, ids []string) (map[string]record.HoldState, error)
+	// ListAhead adds followers before the checkpoint reaches them. It returns their ids, without those that had an entry already.
+	ListAhead(ctx context.Context, followers []record.HoldEntry) (listed []string, _ error)
+	// FindUnblocked returns those of the aggregates whose hold doesn't begin with a blocking event, each with the id of its first
+	// entry. That id is empty if the hold is. After a transient error, the result is empty.
+	FindUnblocked(context.Context, []event.Aggregate) (map[event.Aggregate]string, error)
+	// WriteMessage writes a logical message to WAL, in a transaction of its own.
+	WriteMessage(ctx context.Context, prefix, content string) error
 }
 
 // Catalog looks up information about tables in Postgres. Call it only once the gate admits the transaction that is being decoded,

@@ -11,15 +11,11 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/checkpoint/skipped"
-	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/event"
-	"outbox-relay/internal/event/rowversion"
-	"outbox-relay/internal/fault"
 	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/pgtime"
-	"outbox-relay/internal/relay/decoding"
 	"outbox-relay/internal/relay/errclass"
 	"outbox-relay/internal/relay/telemetry"
 	"outbox-relay/sink/message"
@@ -57,10 +53,12 @@ type publisher struct {
 	// flight.
 	source record.Source
 	// found says which of the first events the stream already has. The chain's goroutine calls only
-	// allowsCheckpointAt, which reads only fields that never change.
+	// allowsCheckpointAt, which is safe for that.
 	found foundEvents
 	// barrier is the last event that was not sent: nothing after it may be sent before it is recorded.
 	barrier barrier
+	// holds keeps later events of an aggregate behind a parked one.
+	holds *holds
 	// postponed has the index of each aggregate's last event that was skipped while its row stayed pending. See notePostponed.
 	postponed map[aggregate]uint64
 	// halted says before which event the relay stops, and why; nil: it doesn't. The reader or the chain
@@ -100,9 +98,12 @@ func (p *publisher) awaitCommit(e *event.Event) error {
 
 // findStored returns the message of the event that was added last, if the stream already has one. The event must then not be sent.
 // e is nil for a row of the table.
-func (p *publisher) findStored(at event.Position, id []byte, e *event.Event) (m foundMessage, isStored bool) {
+func (p *publisher) findStored(index uint64, at event.Position, id []byte, e *event.Event) (m foundMessage, isStored bool) {
 	p.position = at
-	return p.found.takeNext(at.Commit, id, e)
+	if e != nil && p.holds.listedEarlier.Has(e) {
+		return m, false
+	}
+	return p.found.takeNext(index, at.Commit, id, e)
 }
 
 // markFound gives such an event its outcome.
@@ -134,10 +135,21 @@ func (p *publisher) sendInsert(index uint64, e *event.Event, missing []string, d
 			return err
 		}
 	}
+	if isParked, err := p.holds.parkIfFollower(index, e); isParked || err != nil {
+		return err
+	}
 	if defect != "" {
 		return p.rejectEvent(index, e, defect)
 	}
 	return p.sendEvent(index, e)
+}
+
+// sendRow sends a row that was read from the table.
+func (p *publisher) sendRow(index uint64, row *mapping.Row) error {
+	if row.Unprintable != "" {
+		return p.rejectEvent(index, &row.Event, row.Unprintable)
+	}
+	return p.sendEvent(index, &row.Event)
 }
 
 // fillMissingColumns reads the columns from the table that an event lacks because it was written before the publication
@@ -206,20 +218,6 @@ func (p *publisher) rejectEarly(e *event.Event) error {
 	return err
 }
 
-// rejectEvent parks an event that can't be published, or returns a *Halt.
-func (p *publisher) rejectEvent(index uint64, e *event.Event, reason string) error {
-	if p.barrier.bytes+e.Size() > barrierBytes {
-		if err := p.awaitBarrier(); err != nil {
-			return err
-		}
-	}
-	if err := p.raiseBarrier(index, e.Position.Commit); err != nil {
-		return err
-	}
-	p.barrier.bytes += e.Size()
-	return p.park(p.ctx, index, e, reason)
-}
-
 // skipRequest lets the checkpoint pass a request that has nothing to publish. The chain needn't know: no
 // earlier session can have sent a message for it.
 func (p *publisher) skipRequest(end event.Position, xid uint32) error {
@@ -239,58 +237,4 @@ func (p *publisher) drain() error {
 	}
 	p.journal.Hurry()
 	return p.tracker.WaitEmpty(p.ctx)
-}
-
-// park records that an event can't be published. A replay is only skipped, since its row already says that
-// the event was published. With OUTBOX_ON_REJECT=halt it returns a *Halt instead. Both the reader and
-// the chain call it.
-func (p *publisher) park(ctx context.Context, index uint64, e *event.Event, reason string) error {
-	if p.source == record.Replay {
-		p.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: e.Position})
-		p.tracker.Skip(index)
-		p.report.Log.Warn("event can't be replayed", "id", string(e.ID), "run", e.Run, "reason", reason)
-		return nil
-	}
-	p.sent.markRejected(string(e.ID), index)
-	if p.leavesToSweep(e, reason) {
-		p.report.Metrics.NotSent[telemetry.Reused].Inc()
-		p.tracker.Skip(index)
-		return nil
-	}
-	halt, err := p.haltsBefore(ctx, e)
-	if err != nil {
-		return err
-	}
-	if halt {
-		halted := &Halt{ID: string(e.ID), Reason: reason}
-		p.halted.Store(halted)
-		return halted
-	}
-	whole := &tracker.Rejected{Reason: reason}
-	decoding.CollectGarbageFor(e.Size())
-	e.CopyTo(&whole.Event, nil)
-	if !p.followsRows || e.Emitted { // no sweep would publish a row that has changed
-		p.tracker.SetVersion(index, rowversion.Version{})
-	}
-	p.tracker.Park(index, whole)
-	p.report.Metrics.CountParked(e)
-	p.trace.Done(e, p.stream, 0, time.Time{}, time.Now(), reason)
-	p.report.Log.Warn("event parked: it can't be published as it is", "id", string(e.ID), "reason", reason, "position", e.Position.String())
-	return nil
-}
-
-// leavesToSweep reports whether the sweep can publish an event that the stream refuses: its row is pending again within
-// the duplicate window. In a takeover, the other message is a poller's, which may have been consumed.
-func (p *publisher) leavesToSweep(e *event.Event, reason string) bool {
-	return p.followsRows && fault.ParkedAsDuplicate.Begins(reason) && !e.Emitted && !e.Swept && (p.source != record.Backfill || !p.takesOver)
-}
-
-// haltsBefore reports whether the relay stops before the event. It passes an event that an operator has parked by
-// hand, and one that failed before and is being retried: that one fails again.
-func (p *publisher) haltsBefore(ctx context.Context, e *event.Event) (bool, error) {
-	if !p.halt || p.source == record.Retry {
-		return false, nil
-	}
-	failed, err := p.rows.HasFailed(ctx, e)
-	return err == nil && !failed, err
 }

@@ -12,7 +12,8 @@ import (
 )
 
 // queue holds the events from the slot that wait for an answer from Postgres. Each waits until the gate admits its transaction.
-// With OUTBOX_FOLLOW=rows, it also waits for its row, and one query answers both questions.
+// With OUTBOX_FOLLOW=rows, it also waits for its row, and one query answers both questions. If its aggregate may have
+// a parked event, it waits for that answer, too.
 //
 // The events are in the tracker already, so no LSN after them is confirmed. Only the goroutine that has the turn uses the queue:
 // see backgroundFlush.
@@ -62,7 +63,7 @@ func (q *queue) add(held *heldEvent) error {
 	if q.follower == nil && e.RowVersion != (rowversion.Version{}) {
 		p.tracker.SetVersion(index, e.RowVersion)
 	}
-	m, isStored := p.findStored(e.Position, e.ID, e)
+	m, isStored := p.findStored(index, e.Position, e.ID, e)
 	switch {
 	case isStored && q.follower == nil:
 		p.markFound(index, m.sequence, e.AggregateType)
@@ -71,7 +72,7 @@ func (q *queue) add(held *heldEvent) error {
 		q.follower.noteFound(index, string(e.ID), m.version)
 		p.markFound(index, m.sequence, e.AggregateType)
 		return nil
-	case q.follower == nil && len(q.inserts) == 0 && q.admits(e):
+	case q.follower == nil && len(q.inserts) == 0 && q.needsNoQuery(index, e):
 		return p.sendInsert(index, e, held.missing, held.defect)
 	}
 	return q.append(insert{id: string(e.ID), index: index, foundAt: m.sequence, missing: held.missing, defect: held.defect}, e)
@@ -79,9 +80,14 @@ func (q *queue) add(held *heldEvent) error {
 
 func (q *queue) admits(e *event.Event) bool { return q.publisher.gate.Admits(e.XID, e.Position.Commit) }
 
+// needsNoQuery reports whether an event can be sent or parked at once, with OUTBOX_FOLLOW=inserts.
+func (q *queue) needsNoQuery(index uint64, e *event.Event) bool {
+	return q.admits(e) && !q.publisher.holds.needsVerdict(index, e)
+}
+
 // makeRoom sends the events that need no query. If an event of this size still doesn't fit, it empties the queue.
 func (q *queue) makeRoom(size int) error {
-	if err := q.flushAdmitted(); err != nil {
+	if err := q.flushReady(); err != nil {
 		return err
 	}
 	if len(q.inserts) == pageInserts || len(q.memory)+size > pageBytes {
@@ -159,12 +165,43 @@ func (q *queue) queryAndPublish(inserts []insert) error {
 	return q.flushAdmitted()
 }
 
-// flushAdmitted publishes the first inserts, as far as the gate admits them now. With OUTBOX_FOLLOW=rows it publishes none,
-// since they also need their rows.
+// flushAdmitted publishes the first inserts, as far as the gate admits them now. It is for OUTBOX_FOLLOW=inserts.
 func (q *queue) flushAdmitted() error {
+	for {
+		if err := q.flushReady(); err != nil {
+			return err
+		}
+		admitted := q.listAdmitted()
+		if len(admitted) == 0 {
+			return nil
+		}
+		// The gate may have admitted more events meanwhile.
+		if holds := q.publisher.holds; holds.needsVerdict(admitted[0].index, admitted[0].event) {
+			if err := holds.judge(admitted); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// listAdmitted returns the first inserts, as far as the gate admits them now.
+func (q *queue) listAdmitted() (admitted []trackedEvent) {
+	for i := range q.inserts {
+		in := &q.inserts[i]
+		if !q.admits(&in.event) {
+			break
+		}
+		admitted = append(admitted, trackedEvent{in.index, &in.event})
+	}
+	return admitted
+}
+
+// flushReady publishes the first inserts, as far as they need no query. With OUTBOX_FOLLOW=rows it publishes none, since they
+// need their rows.
+func (q *queue) flushReady() error {
 	finished := 0
 	defer func() { q.removeFirst(finished) }()
-	for q.follower == nil && finished < len(q.inserts) && q.admits(&q.inserts[finished].event) {
+	for q.follower == nil && finished < len(q.inserts) && q.needsNoQuery(q.inserts[finished].index, &q.inserts[finished].event) {
 		in := &q.inserts[finished]
 		if err := q.publisher.sendInsert(in.index, &in.event, in.missing, in.defect); err != nil {
 			return err

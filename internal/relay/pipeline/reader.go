@@ -55,7 +55,9 @@ type reader struct {
 	lastNotice notice
 	// hasMark says that the open transaction has a mark of postgres.WriteMark.
 	hasMark bool
-	// sweeps has the request of the sweeper.
+	// tasks has the work of periodic jobs that waits for the slot.
+	tasks tasks
+	// sweeps tells the sweeper of marks.
 	sweeps sweeps
 	// sampled is the commit time of the last event that was to be compared with its row.
 	sampled time.Time
@@ -110,6 +112,7 @@ func (r *reader) handleDecoded(kind decoder.Kind, err error) error {
 			r.hasMark = false
 			r.journal.AnswerMark(r.decoder.End)
 			r.sweeps.noteMark()
+			r.publisher.holds.askForSearch()
 		}
 	case kind == decoder.Other:
 		return r.handleUnknownTable(r.decoder.Other())

@@ -6,7 +6,7 @@ import (
 	"outbox-relay/internal/event"
 )
 
-// backgroundFlush lets the reader keep reading the slot while queued events wait for the gate. A second goroutine waits for the
+// backgroundFlush lets the reader keep reading the slot while queued events wait for the gate or for their holds. A second goroutine waits for the
 // gate, and sends the events if the reader is waiting for the socket by then. It is idle with OUTBOX_FOLLOW=rows.
 //
 // The two goroutines take turns. Only the one that has the turn uses the queue, the publisher and reader.failed. The reader gives
@@ -72,7 +72,10 @@ func (r *reader) flushInBackground(ctx context.Context) {
 func (r *reader) flushWhenAdmitted(ctx context.Context, first event.Event) (next event.Event, hasNext bool) {
 	r.beginPassingOn()
 	defer r.publisher.progress.passingOn.Add(-1)
-	err := r.publisher.gate.Await(ctx, first.XID, first.Position.Commit)
+	var err error
+	if gate := r.publisher.gate; !gate.Admits(first.XID, first.Position.Commit) {
+		err = gate.Await(ctx, first.XID, first.Position.Commit)
+	}
 	select {
 	case <-r.background.turn:
 		defer func() { r.background.turn <- struct{}{} }()

@@ -56,8 +56,8 @@ func (r *reader) handleUndecoded(kind decoder.Kind, m logicalMessage) error {
 	if kind == decoder.BadRequest {
 		r.skipMessage(m, r.decoder.BadRequest)
 	}
-	if request := r.sweeps.takeRequest(m); request != nil {
-		return r.handleSweep(request)
+	if task := r.tasks.take(m); task != nil {
+		return r.handleTask(task)
 	}
 	r.hasMark = r.hasMark || string(m.prefix) == postgres.MarkPrefix
 	if number, ok := bytes.CutPrefix(m.prefix, []byte(noticePrefix)); ok {

@@ -40,7 +40,7 @@ func (r *refill) run() error {
 	}
 	p.source = record.Replay
 	for {
-		page, err := r.list.ListLost(p.ctx, 0)
+		page, err := r.list.ListLost(p.ctx)
 		if err != nil {
 			return err
 		}
@@ -84,7 +84,8 @@ func (r *refill) passIfFound(lost record.LostMessage, place int) (isFound bool, 
 	if p.found.allPassed() {
 		return false, p.stopIfOnlyRecording()
 	}
-	m, isStored := p.findStored(p.position, nil, nil)
+	nextIndex, _ := p.tracker.Progress()
+	m, isStored := p.findStored(nextIndex, p.position, nil, nil)
 	if !isStored {
 		return false, nil
 	}
@@ -182,11 +183,10 @@ func (r *refill) findNeighbour() error {
 		if r.neighbour, err = r.rows.findFirstUnchanged(candidates); err != nil || r.neighbour != nil {
 			return err
 		}
-		var page []record.LostMessage
-		if page, err = r.list.ListLost(ctx, offset); len(page) == 0 {
+		candidates, err = r.list.ListAllLost(ctx, offset)
+		if len(candidates) == 0 {
 			break
 		}
-		candidates = listFormerMessages(page)
 	}
 	return err
 }

@@ -36,6 +36,8 @@ type tableRows struct {
 	backlog Backlog
 	// number counts the rows of the backfill so far. It is used to number their messages.
 	number uint64
+	// released has the ids of the current page's rows that are parked as followers, and that their batch is to publish.
+	released map[string]bool
 }
 
 // publishRequest publishes the rows of a retry or replay request, and waits until the results are recorded in Postgres. The
@@ -79,6 +81,12 @@ func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Reque
 	if len(batch.IDs) == 0 {
 		return p.skipRequest(end, xid)
 	}
+	return t.publishRequested(batch)
+}
+
+// publishRequested publishes the rows of a retry or replay, and waits until the results are recorded in Postgres.
+func (t *tableRows) publishRequested(batch record.TableBatch) error {
+	p := t.publisher
 	// Read the size limits again: an event that was too large may fit now.
 	if err := p.sender.Refresh(p.ctx); err != nil {
 		return err
@@ -136,6 +144,7 @@ func (t *tableRows) publishBatch(b record.TableBatch, progress *backfillProgress
 	if err := t.publisher.drain(); err != nil {
 		return err
 	}
+	t.publisher.holds.endBatch()
 	t.publisher.source = "" // all of the batch's events are finished
 	return nil
 }
@@ -156,6 +165,9 @@ func (t *tableRows) publishPage(b record.TableBatch, place int) (int, error) {
 		return t.publishFollowedPage(b, place)
 	}
 	rows, n, err := t.readRows(b.IDs[place:])
+	if err == nil {
+		err = t.beginPage(b, rows)
+	}
 	for i := place; i < place+n && err == nil; i++ {
 		err = t.publishRow(b, i, rows[b.IDs[i]])
 	}
@@ -196,17 +208,20 @@ func (t *tableRows) trackRow(b record.TableBatch, place int) (index uint64, m fo
 		at = b.End
 	}
 	if index, err = p.tracker.Add(p.ctx, at, 0, id); err == nil {
-		m, isStored = p.findStored(at, id, nil)
+		m, isStored = p.findStored(index, at, id, nil)
 	}
 	return index, m, isStored, err
 }
 
-// aggregateTypeOf returns the row's aggregate type, or nil if the row was deleted.
-func aggregateTypeOf(row *mapping.Row) []byte {
+// markFound gives a row its outcome if an earlier session has stored it. row is nil if it was deleted since.
+func (t *tableRows) markFound(index, sequence uint64, row *mapping.Row) {
+	p := t.publisher
 	if row == nil {
-		return nil
+		p.markFound(index, sequence, nil)
+		return
 	}
-	return row.Event.AggregateType
+	p.holds.passRow(&row.Event)
+	p.markFound(index, sequence, row.Event.AggregateType)
 }
 
 // publishRow publishes the row b.IDs[place]. It skips a deleted row. Except in a replay, it also skips a row that is no longer pending.
@@ -230,19 +245,15 @@ func (t *tableRows) publishRow(b record.TableBatch, place int, row *mapping.Row)
 		p.tracker.SetVersion(index, row.Event.RowVersion)
 	}
 	if isStored {
-		p.markFound(index, m.sequence, aggregateTypeOf(row))
+		t.markFound(index, m.sequence, row)
 		return nil
 	}
 	if row == nil || b.Run == "" && !row.Pending() {
 		return p.skipEvent(index, p.position.Commit)
 	}
-	e := &row.Event
-	e.Run = b.Run
-	e.Position = position
-	if row.Unprintable != "" {
-		return p.rejectEvent(index, e, row.Unprintable)
-	}
-	return p.sendEvent(index, e)
+	row.Event.Run = b.Run
+	row.Event.Position = position
+	return t.sendUnlessHeld(index, row)
 }
 
 // messagePosition returns the position for the message's headers. Rows of a backfill have no commit LSN, and get only a running number.

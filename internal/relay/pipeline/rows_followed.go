@@ -61,6 +61,9 @@ func (t *tableRows) publishFollowedPage(b record.TableBatch, place int) (int, er
 		return 0, err
 	}
 	page := pages[0]
+	if err := t.beginPage(b, page.Rows); err != nil {
+		return 0, err
+	}
 	for i := range page.Answered {
 		if err := t.publishFollowedRow(b, place+i, page, recorded); err != nil {
 			return 0, err
@@ -90,7 +93,7 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 		f.noteGoneMessage(announced, id, page)
 	}
 	if isStored {
-		p.markFound(index, m.sequence, aggregateTypeOf(row))
+		t.markFound(index, m.sequence, row)
 		return nil
 	}
 	if reason := judgeRow(row, page, nil); reason != "" {
@@ -121,7 +124,8 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 	if last, wasSent := f.sent.find(id); wasSent && !last.isRejected && e.Swept {
 		t.report.RowSentAgain(id, last.digest != e.RowVersion.Digest)
 	}
-	return f.sendRow(announced, row, page, recorded)
+	f.noteSending(announced, row, page, recorded)
+	return t.sendUnlessHeld(index, row)
 }
 
 // holdIfReverted reports whether a row that the sweeper found was already sent, and is pending only because a trigger has

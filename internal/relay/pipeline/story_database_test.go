@@ -37,6 +37,8 @@ type row struct {
 	isUnprintable bool
 	// isParked is true if the row's own event has failed, and not an earlier one with the same id.
 	isParked bool
+	// isFollower is true if the row was last parked behind another.
+	isFollower bool
 	// isReverted is true if a trigger undoes the relay's marks.
 	isReverted bool
 }

@@ -14,6 +14,7 @@ import (
 	"outbox-relay/checkpoint/skipped"
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/event/rowversion"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/outbox/sweep"
 	"outbox-relay/sink/route"
@@ -38,6 +39,9 @@ func (j *journal) record(limit int) bool {
 	for _, item := range batch.Items {
 		j.story.out.add("record %s", j.describe(item))
 		j.markRow(item)
+		if item.Outcome == tracker.Parked && item.Rejected.Hold != nil {
+			j.story.holds.add(record.HoldEntry{Aggregate: *item.Rejected.Hold, ID: string(item.ID)})
+		}
 	}
 	switch {
 	case len(batch.Items) > 0:
@@ -88,6 +92,7 @@ func (j *journal) markRow(item tracker.Item) {
 	}
 	if item.Version == (rowversion.Version{}) || item.Version.Proves(d.readRow(r).Event.RowVersion) {
 		r.isParked = item.Outcome == tracker.Parked
+		r.isFollower = r.isParked && fault.ParkedAsFollower.Begins(item.Rejected.Reason)
 		r.status = cmp.Or(textIf(r.isParked, "failed"), "published")
 		d.rows[id] = r
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -50,6 +51,9 @@ func (s *sender) runCommand(c command) bool {
 	case "reject":
 		m := s.takeMessage(c)
 		s.story.start(func() error { return s.reject(m, c.text("reason")) })
+	case "check-hold":
+		m := s.takeMessage(c)
+		s.story.start(func() error { return s.reject(m, fmt.Sprint(s.listener.CheckHold(m.Event))) })
 	case "no-stream":
 		m := s.unanswered[0]
 		s.story.start(func() error { return s.reportWaiting(m) })

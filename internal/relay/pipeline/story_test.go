@@ -100,6 +100,7 @@ type story struct {
 	database *database
 	journal  *journal
 	sender   *sender
+	holds    *holdList
 
 	// calls counts the calls of ports that can fail. The one with the number failingCall does.
 	calls       atomic.Int64
@@ -113,6 +114,7 @@ func newStory(t *testing.T, name string) *story {
 	s.ctx, s.stop = context.WithCancelCause(t.Context())
 	s.slot = &slot{story: s, deliveries: make(chan []delivery, 100)}
 	s.database = newDatabase(s)
+	s.holds = &holdList{story: s}
 	s.journal = &journal{story: s}
 	s.sender = &sender{story: s, limit: 1000, knownLimit: 1000}
 	return s
@@ -189,6 +191,11 @@ func (s *story) runCommand(c command) bool {
 		time.Sleep(time.Duration(c.number("seconds")) * time.Second)
 	case "sweep":
 		s.start(func() error { return s.sweep(c.ids()) })
+	case "search":
+		s.start(func() error {
+			_, err := s.pipeline.ReleaseFollowers(s.ctx)
+			return err
+		})
 	case "finish":
 		s.start(s.pipeline.Finish)
 	case "flush-whole":

@@ -2,7 +2,6 @@ package pipeline
 
 import (
 	"context"
-	"crypto/rand"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -13,20 +12,10 @@ import (
 )
 
 // With OUTBOX_FOLLOW=rows, the relay periodically searches the table for pending rows. This search is called a sweep.
-//
-// A sweep can find rows that the slot is about to deliver. To avoid sending them twice, the relay writes a logical message to
-// WAL, and waits until the slot delivers it. Then the relay publishes the rows that are still pending.
-//
-// The message needs no signature. It contains only a random token, and the session ignores tokens that it doesn't know.
-
-// sweepPrefix is the prefix of the logical message that the relay writes to WAL after a search for pending rows.
-const sweepPrefix = "outbox-relay sweep"
+// It publishes its rows as a task (see tasks.go), so that none is also sent from the slot.
 
 // sweeps is the state that housekeeping.Sweeper shares with the goroutine that reads the slot.
 type sweeps struct {
-	// outstanding holds the result of the latest search for pending rows, while that result waits for the slot to catch up.
-	// Otherwise it is nil.
-	outstanding atomic.Pointer[sweepRequest]
 	// hasMark is true if the slot has delivered a mark that the sweeper hasn't acted on yet. A mark is a WAL message by which a
 	// command such as `outbox-relay wait` asks the relay to catch up.
 	hasMark atomic.Bool
@@ -34,48 +23,37 @@ type sweeps struct {
 	wake chan struct{}
 }
 
-// sweepRequest asks the slot's reader to publish the pending rows that the sweeper has found.
-type sweepRequest struct {
-	token      string
-	idsByTable [][]string
-	// recorded is the number of this session's events that the checkpoint covered when the search began. Rows of later events
-	// can look pending to the search although they were already sent.
-	recorded uint64
-	// done receives the number of published rows. It has a buffer of one.
-	done chan int
-}
-
-// dropSent removes already sent rows from the request. The search finds such rows if they are not yet marked as published.
-func (r *sweepRequest) dropSent(sent *sentRows) {
-	for i, ids := range r.idsByTable {
-		r.idsByTable[i] = slices.DeleteFunc(ids, func(id string) bool { return sent.hasSince(id, r.recorded) })
+// dropSent removes the rows that were sent as the event with the given index or a later one. A search finds such rows while they
+// are not yet marked as published.
+func dropSent(idsByTable [][]string, sent *sentRows, since uint64) [][]string {
+	for i, ids := range idsByTable {
+		idsByTable[i] = slices.DeleteFunc(ids, func(id string) bool { return sent.hasSince(id, since) })
 	}
-	r.idsByTable = slices.DeleteFunc(r.idsByTable, func(ids []string) bool { return len(ids) == 0 })
+	return slices.DeleteFunc(idsByTable, func(ids []string) bool { return len(ids) == 0 })
 }
 
 // SweepRows publishes the pending rows that the find callback returns, and reports how many it has published. It first lets the
 // slot catch up: see housekeeping.SweptRows. It must not be called concurrently.
 func (p *Pipeline) SweepRows(ctx context.Context, find func() [][]string, write func(prefix, content string) error) (int, error) {
-	request := &sweepRequest{token: rand.Text(), done: make(chan int, 1)}
-	_, request.recorded = p.publisher.tracker.Progress()
+	sent := p.reader.follower.sent
+	_, recorded := p.publisher.tracker.Progress()
+	var idsByTable [][]string
 	if find != nil {
-		request.idsByTable = find()
-		request.dropSent(p.reader.follower.sent)
-		if len(request.idsByTable) == 0 {
+		idsByTable = dropSent(find(), sent, recorded)
+		if len(idsByTable) == 0 {
 			return 0, nil
 		}
 	}
-	p.reader.sweeps.outstanding.Store(request)
-	defer p.reader.sweeps.outstanding.Store(nil)
-	if err := write(sweepPrefix, request.token); err != nil {
+	published := 0
+	err := p.reader.tasks.runInOrder(ctx, write, func(at event.Position, asked time.Time) (err error) {
+		published, err = p.reader.fromTable.publishSwept(dropSent(idsByTable, sent, recorded), at, asked)
+		return err
+	})
+	// After an error, the task may still be running, so its result must not be read.
+	if err != nil {
 		return 0, err
 	}
-	select {
-	case published := <-request.done:
-		return published, nil
-	case <-ctx.Done():
-		return 0, context.Cause(ctx)
-	}
+	return published, nil
 }
 
 // TakeMark reports whether the slot has delivered a mark since the last call. A mark is a WAL message by which a command such
@@ -94,35 +72,6 @@ func (s *sweeps) noteMark() {
 	case s.wake <- struct{}{}:
 	default:
 	}
-}
-
-// takeRequest removes and returns the outstanding sweepRequest if m contains that request's token. Otherwise it returns nil.
-func (s *sweeps) takeRequest(m logicalMessage) *sweepRequest {
-	request := s.outstanding.Load()
-	if request == nil || string(m.prefix) != sweepPrefix || string(m.content) != request.token || !s.outstanding.CompareAndSwap(request, nil) {
-		return nil
-	}
-	return request
-}
-
-// handleSweep publishes the pending rows that the sweeper has found. The sweeper writes a logical message after its search, and
-// handleSweep runs when the slot delivers that message. The rows are published with that message's commit LSN.
-func (r *reader) handleSweep(request *sweepRequest) error {
-	r.beginPassingOn()
-	defer r.endPassingOn()
-	if err := r.publishWaiting(); err != nil {
-		return err
-	}
-	request.dropSent(r.follower.sent)
-	if r.first.due {
-		// Publish nothing yet, because startup work such as a backfill must run first. If the rows stay pending, a later search
-		// finds them again.
-		request.idsByTable = nil
-	}
-	e := &r.decoder.Event
-	published, err := r.fromTable.publishSwept(request.idsByTable, event.Position{Commit: e.Position.Commit}, e.Commit)
-	request.done <- published
-	return err
 }
 
 // publishSwept publishes the rows that the sweeper has found, unless they are no longer pending. It returns how many it has

@@ -16,10 +16,17 @@ type LostList struct{ recorder *Recorder }
 // NewLostList returns the list of lost messages for the recorder's slot.
 func NewLostList(r *Recorder) LostList { return LostList{r} }
 
-// ListLost returns a page of the messages that wait.
-func (l LostList) ListLost(ctx context.Context, offset int) ([]record.LostMessage, error) {
+// ListLost returns the page of messages that is sent next.
+func (l LostList) ListLost(ctx context.Context) ([]record.LostMessage, error) {
 	return query(ctx, l.recorder, func(ctx context.Context, db *endpoints.Database) ([]record.LostMessage, error) {
-		return db.Store.ListLost(ctx, offset, record.RefillPage)
+		return db.Store.ListLost(ctx, record.RefillPage)
+	})
+}
+
+// ListAllLost returns a page of the messages that wait, in any refill.
+func (l LostList) ListAllLost(ctx context.Context, offset int) ([]record.Message, error) {
+	return query(ctx, l.recorder, func(ctx context.Context, db *endpoints.Database) ([]record.Message, error) {
+		return db.Store.ListAllLost(ctx, offset, record.RefillPage)
 	})
 }
 

@@ -3,6 +3,7 @@ package startup
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"github.com/jackc/pglogrepl"
 
@@ -23,6 +24,8 @@ type acquisition struct {
 	lineage    lineage
 	// batch has the rows that an earlier session began to publish from the table, if any.
 	batch record.TableBatch
+	// holds says which aggregates have parked events.
+	holds record.Holds
 	// loss has the lost messages whose refill hasn't begun yet, and refill those of one that has.
 	loss   loss
 	refill openRefill
@@ -65,6 +68,12 @@ func acquire(ctx context.Context, e *endpoints.Conns, past *Past, p preparation)
 	if batch.End.Compare(held.checkpoint.Position) < 0 { // the slot has skipped it, and the checkpoint never moves back
 		batch.End = held.checkpoint.Position
 	}
+	// The slot delivers no event that has committed before its confirmed LSN.
+	delivered := slices.MaxFunc([]event.Position{held.checkpoint.Position, {Commit: held.plan.Confirmed}}, event.Position.Compare)
+	holds, err := e.DB.Store.ReadHolds(ctx, delivered)
+	if err != nil {
+		return acquisition{}, err
+	}
 	refill, err := readOpenRefill(ctx, e, held.checkpoint)
 	if err != nil {
 		return acquisition{}, err
@@ -79,6 +88,7 @@ func acquire(ctx context.Context, e *endpoints.Conns, past *Past, p preparation)
 		plan:        held.plan,
 		checkpoint:  held.checkpoint,
 		batch:       batch,
+		holds:       holds,
 		loss:        loss,
 		refill:      refill,
 		earlier:     window.InTransit{Events: held.checkpoint.Bound, End: cmp.Or(held.plan.Left, now.WALEnd)},

@@ -41,6 +41,7 @@ func commit(ctx context.Context, e *endpoints.Conns, p preparation, a acquisitio
 		RecordedBefore:      a.slot.latest.recordedBefore,
 		Trial:               a.slot.past.Trial,
 		Batch:               a.batch,
+		Holds:               a.holds,
 		Earlier:             a.earlier,
 		Found:               m.found,
 		Unmatched:           m.redeliverable,

@@ -155,14 +155,15 @@ func (l *lookahead) Keepalive(walEnd pglogrepl.LSN, _ bool) error {
 // collector collects the ids of the first events after a position, as candidates for the stream's messages
 // after the checkpoint.
 type collector struct {
-	after   event.Position // the checkpoint's position: events up to it are recorded
-	left    pglogrepl.LSN  // events that committed from here on can't have been published by an earlier session; 0: all can
-	since   time.Time      // nor can those that committed from this time on, so no gone message counts as one of them; zero: all can
-	origin  string         // of the outbox
-	columns event.Columns
-	limit   int                  // the largest number of events
-	enough  func(id string) bool // is true for the id with which every message of the stream has its event
-	events  window.Events        // the result
+	after     event.Position // the checkpoint's position: events up to it are recorded
+	left      pglogrepl.LSN  // events that committed from here on can't have been published by an earlier session; 0: all can
+	since     time.Time      // nor can those that committed from this time on, so no gone message counts as one of them; zero: all can
+	origin    string         // of the outbox
+	columns   event.Columns
+	followers record.ListedFollowers // no session has sent these
+	limit     int                    // the largest number of events
+	enough    func(id string) bool   // is true for the id with which every message of the stream has its event
+	events    window.Events          // the result
 }
 
 // addEvent adds an event. A request ends the collection: the batch that it asks for is announced before
@@ -174,7 +175,7 @@ func (c *collector) addEvent(kind decoder.Kind, d *decoder.Decoder) error {
 		return nil
 	case kind == decoder.Request:
 		return errEnough
-	case !decoding.IsEvent(e):
+	case !decoding.IsEvent(e), c.followers.Has(e):
 		return nil
 	}
 	c.events.IDs = append(c.events.IDs, string(e.ID))

@@ -195,7 +195,7 @@ func listCandidates(ctx context.Context, e *endpoints.Conns, a acquisition, tail
 		events, err = readBatchEvents(ctx, e.DB, a.batch, lineage.Origin)
 	} else {
 		c := &collector{after: cp.Position, left: a.plan.Left, since: lineage.restartedAt, origin: lineage.Origin, columns: e.DB.Table.Columns,
-			limit: max(bound, len(tail)), enough: window.AllFound(tail)}
+			followers: a.holds.Followers, limit: max(bound, len(tail)), enough: window.AllFound(tail)}
 		lacksEvents := func() bool { return len(c.events.IDs) < min(bound, countSlotMessages(tail)) }
 		err = a.slot.readAhead(ctx, cp, &lookahead{end: a.walEnd, visit: c.addEvent, lacksEvents: lacksEvents})
 		events = c.events

@@ -25,7 +25,7 @@ func readOpenRefill(ctx context.Context, e *endpoints.Conns, cp record.Checkpoin
 	if !checkpoint.IsRefilling(cp) {
 		return r, nil
 	}
-	if r.next, err = e.DB.Store.ListLost(ctx, 0, record.RefillPage); err != nil {
+	if r.next, err = e.DB.Store.ListLost(ctx, record.RefillPage); err != nil {
 		return r, err
 	}
 	_, r.lastSequence, err = e.DB.Store.CountLost(ctx)

@@ -29,6 +29,7 @@ type Point struct {
 	WAL                 *replication.Session      // reads from the slot, after the checkpoint
 	Confirmed           pglogrepl.LSN             // the slot's confirmed LSN when reading began
 	Checkpoint          record.Checkpoint         // as claimed by this session
+	Holds               record.Holds              // of the aggregates that have parked events
 	Batch               record.TableBatch         // to be finished first; found is then about the rest of this batch
 	Found               window.Found              // which of the next events the stream already has
 	Unmatched           map[string]window.Message // the messages of none of these whose events the slot may still deliver, by id

@@ -35,6 +35,8 @@ type Metrics struct {
 	Ignored, Unmatched prometheus.Counter
 	// These count the events that were published from the table instead of the slot.
 	replayed, backfilled, swept prometheus.Counter
+	// followers counts the events that were parked behind an earlier one of their aggregate.
+	followers prometheus.Counter
 	// recorded counts the events whose result, such as stored or parked, has been written to Postgres. Leftovers counts the
 	// rows whose update had to be postponed, because they were locked or Postgres refused it.
 	recorded, Leftovers prometheus.Counter
@@ -135,6 +137,7 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	m.replayed = counter("events_replayed_total", "Events published again by a replay.")
 	m.backfilled = counter("events_backfilled_total", "Events published from the table, since the slot did not deliver them.")
 	m.swept = counter("events_swept_total", "Events published by the sweep: they fell due, or were pending again (OUTBOX_FOLLOW=rows).")
+	m.followers = counter("followers_parked_total", "Events that were parked only because an earlier event of their aggregate is.")
 	m.Unmatched = counter("requests_unmatched_total", "Requested rows that were deleted or changed since, and requests that can't be read.")
 	m.Stream.Healed = counter("heals_total", "Times that events lost with a slot were published from the table.")
 	m.MarkedByOthers = counter("rows_marked_by_others_total", "Published rows that somebody else, such as a poller, had marked first.")

@@ -24,6 +24,8 @@ type Reporter struct {
 	IgnoredInserts      *repeat.Cause // for inserted rows that are not pending
 	Skips               *repeat.Cause // for skipped events of a table or partition
 	Resends             *repeat.Cause // for changed rows that are published again after a crash
+	Releases            *repeat.Cause // for followers that are published
+	followers           *repeat.Cause // for events that are parked behind another
 
 	// sameRow and changedRow each limit the log line "a row is sent again" to one occurrence: sameRow for unchanged rows, and
 	// changedRow for changed ones. Otherwise an application that resends rows on purpose would flood the log.
@@ -33,7 +35,8 @@ type Reporter struct {
 // NewReporter returns a Reporter whose list of problems is empty.
 func NewReporter(log *slog.Logger, metrics *Metrics) Reporter {
 	return Reporter{Log: log, Metrics: metrics, Board: problem.NewBoard(log), sameRow: new(sync.Once), changedRow: new(sync.Once),
-		SlotNotices: repeat.New(log), HousekeepingNotices: repeat.New(log), IgnoredInserts: repeat.New(log), Skips: repeat.New(log), Resends: repeat.New(log)}
+		SlotNotices: repeat.New(log), HousekeepingNotices: repeat.New(log), IgnoredInserts: repeat.New(log), Skips: repeat.New(log), Resends: repeat.New(log),
+		Releases: repeat.New(log), followers: repeat.New(log)}
 }
 
 // ForeignMessages reports messages in the stream that this relay didn't publish.
@@ -46,6 +49,13 @@ func (r Reporter) ForeignMessages(n int) {
 func (r Reporter) OtherMessages(seen window.Others) {
 	r.Metrics.Stream.foreign.Add(float64(seen.Messages))
 	r.Board.Raise(problem.OtherPublishers, "", "subject", seen.Subject, "messages", seen.Messages)
+}
+
+// FollowerParked reports that an event is parked behind an earlier one of its aggregate.
+func (r Reporter) FollowerParked() {
+	r.Metrics.followers.Inc()
+	r.followers.Mention("parking followers: an earlier event of their aggregate is parked")
+	r.followers.Lapse("no more followers parked")
 }
 
 // RowsRefused reports that Postgres refuses to change rows.

@@ -280,6 +280,24 @@ func TestRefillSurvivesACrashAndASecondCut(t *testing.T) {
 	}
 }
 
+// The second cut takes all messages that the first refill has sent, and their rows are deleted. Only the rest of that refill has a
+// row that can fill their sequences.
+func TestRefillFillsSequencesWithRowsOfAnEarlierCut(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	f := &forgetful{bundle: setupFresh(t)}
+	r, ids := f.interruptRefill()
+	guest{bundle: f.bundle}.awaitRows(0, "outbox_relay_lost where sequence <= 4000")
+	r.Kill()
+	f.exec(`delete from events where id = any ($1)`, ids[:5010])
+	f.cutPower()
+	f.streaming().WaitLog(refillEnds)
+	if last := f.last(); last != 6010 {
+		t.Fatalf("the stream ends at %d, so events have lower sequences than before", last)
+	}
+}
+
 // JetStream's duplicate window is too short to hide a repeat.
 func TestRefillFindsItsUnrecordedMessages(t *testing.T) {
 	testenv.CI(t)

@@ -94,7 +94,7 @@ func buildFromRelease(tb testing.TB, revision, suffix string, p program, name st
 // schema 2 lacks.
 const DowngradeToSchema2 = `
 	drop table outbox_relay_batches, outbox_relay_backlog, outbox_relay_secret, outbox_relay_skipped, outbox_relay_changes, outbox_relay_readers, outbox_relay_deferred,
-		outbox_relay_recent, outbox_relay_lost;
+		outbox_relay_recent, outbox_relay_lost, outbox_relay_holds;
 	drop function outbox_relay_rotate_secret, outbox_relay_emit_deferred;
 	drop function outbox_retry, outbox_retry_all, outbox_relay_ask, outbox_relay_check_partition_key, outbox_relay_add_partitions,
 		outbox_relay_drop_partitions, outbox_emit(text, text, text, text, jsonb), outbox_emit(text, text, bytea, text, jsonb);

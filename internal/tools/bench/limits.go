@@ -152,6 +152,7 @@ func (indifferent) Stored(window.Stored) {}
 func (indifferent) Rejected(_ context.Context, _ uint64, _ *event.Event, reason string) error {
 	return errors.New(reason)
 }
+func (indifferent) CheckHold(*event.Event) error                { return nil }
 func (indifferent) Accounted(uint64)                            {}
 func (indifferent) Others(context.Context, window.Others) error { return nil }
 func (indifferent) Claimed(ctx context.Context, look func(context.Context) error) error {

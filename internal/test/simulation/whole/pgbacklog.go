@@ -109,7 +109,9 @@ func (s *statementCall) announce(*record.Checkpoint) {
 		s.tables.parts[s.param("b.part = ").(int32)-1].taken += len(b.IDs)
 	}
 	for _, id := range b.IDs {
-		s.w.postgres.row(id).healed = true
+		r := s.w.postgres.row(id)
+		r.healed = true
+		r.isSortedByID = r.isSortedByID || b.Source == record.Backfill || b.Run != ""
 	}
 }
 
@@ -144,7 +146,11 @@ func (s *statementCall) lookUp() (result [][]any) {
 		var found []any
 		for _, f := range s.types.Fields {
 			switch value, ok := values[f.Name]; {
-			case f.Name == "retried_attempts", f.Name == "event_size":
+			case f.Name == "retried_attempts":
+				found = append(found, r.retries)
+			case f.Name == "is_follower":
+				found = append(found, r.status == "failed" && r.isFollower && r.isDue())
+			case f.Name == "event_size":
 				found = append(found, 0)
 			case f.Name == "written_by":
 				found = append(found, r.xmin)

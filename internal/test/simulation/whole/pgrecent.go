@@ -46,6 +46,7 @@ var recentStatements = []model{
 	})},
 	{"set format = 2 where", change(func(_ *statementCall, cp *record.Checkpoint) { cp.Format = 2 })},
 	{" as lost_version, ", (*statementCall).listLost},
+	{" as any_lost_version ", (*statementCall).listAllLost},
 	{" as lost_messages, ", func(s *statementCall) [][]any {
 		var all []uint64
 		for _, refill := range s.recent.refills {
@@ -157,6 +158,17 @@ func (s *statementCall) listLost() (rows [][]any) {
 	for _, sequence := range slices.Sorted(maps.Keys(messages)) {
 		m := messages[sequence]
 		rows = append(rows, []any{int64(sequence), m.id, m.run, m.version, refill})
+	}
+	return rows
+}
+
+func (s *statementCall) listAllLost() (rows [][]any) {
+	for _, refill := range slices.Sorted(maps.Keys(s.recent.refills)) {
+		messages := s.recent.refills[refill]
+		for _, sequence := range slices.Sorted(maps.Keys(messages)) {
+			m := messages[sequence]
+			rows = append(rows, []any{int64(sequence), m.id, m.run, m.version})
+		}
 	}
 	return rows[min(len(rows), int(s.value(1).(int64))):]
 }

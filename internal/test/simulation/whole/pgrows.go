@@ -76,6 +76,9 @@ func (s *statementCall) readChanges() (rows [][]any) {
 	return rows
 }
 
+// noteXID is the transaction id of every note. All snapshots see it.
+const noteXID = 1
+
 // note is a logical message in a transaction of its own.
 type note struct {
 	commit          pglogrepl.LSN
@@ -88,7 +91,7 @@ func (s *statementCall) writeNote() [][]any {
 	p.notes = append(slices.Clip(p.notes), note{p.wal + 8, time.Now(), s.value(0).(string), s.value(1).(string)})
 	p.wal += 16
 	s.moved.Broadcast()
-	return [][]any{{nil}}
+	return nil
 }
 
 // sendNotes sends the notes that have committed from one LSN on and before another.
@@ -97,7 +100,7 @@ func (p *pgClient) sendNotes(from, before pglogrepl.LSN) {
 		if n.commit < from || n.commit >= before {
 			continue
 		}
-		p.begin(n.commit, n.at, 1)
+		p.begin(n.commit, n.at, noteXID)
 		message := append(binary.BigEndian.AppendUint64([]byte{'M', 1}, uint64(n.commit)), n.prefix+"\x00"...)
 		p.copy(append(binary.BigEndian.AppendUint32(message, uint32(len(n.content))), n.content...), n.commit)
 		p.end(n.commit, n.commit+8, n.at)

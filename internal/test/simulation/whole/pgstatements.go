@@ -19,7 +19,7 @@ import (
 
 // statements are those whose answer depends on the history. Each is known by a text that only it has. Their answers
 // are rows of Go values.
-var statements = slices.Concat(rowStatements, commitStatements, tableStatements, recentStatements, []model{
+var statements = slices.Concat(holdStatements, rowStatements, commitStatements, tableStatements, recentStatements, []model{
 	{"select facts, ", (*statementCall).readFacts},
 	{" as lost from ", none},
 	{"select id from landed", none}, // No history parks an event whose copy can still arrive.
@@ -71,7 +71,7 @@ func modelOf(sql string) func(*statementCall) [][]any {
 			return model.answer
 		}
 	}
-	for _, table := range []string{"checkpoints", "history", "batches", "backlog", "leftovers", "recent", "lost"} {
+	for _, table := range []string{"checkpoints", "history", "batches", "backlog", "leftovers", "recent", "lost", "holds"} {
 		if strings.Contains(sql, `"outbox_relay_`+table+`"`) {
 			panic(fmt.Sprintf("the model doesn't know the statement %s", sql))
 		}
@@ -275,6 +275,9 @@ func (s *statementCall) advance() [][]any {
 		s.tables.batch.Done += int(s.param("done = done + ").(int32))
 	}
 	s.listStep(cp.Sequence)
+	if strings.Contains(s.sql, "appended as (") {
+		s.appendHolds()
+	}
 	s.write(&cp)
 	s.w.tell("the checkpoint is at event %s and %d", cp.Position, cp.Sequence)
 	return s.outcomes(s.ctid())
@@ -306,7 +309,11 @@ func (s *statementCall) outcomes(version string) [][]any {
 			if s.w.mix.Rows {
 				rowVersion = texts(arrays[kind.versions])[i]
 			}
-			s.w.postgres.outcome(tables[s.table()].ids+id, kind.status, rowVersion)
+			reason := ""
+			if kind.status == "failed" {
+				reason = texts(arrays[1])[i]
+			}
+			s.w.postgres.outcome(tables[s.table()].ids+id, kind.status, rowVersion, reason)
 		}
 	}
 	result := []any{version}

@@ -1,7 +1,6 @@
 package whole
 
 import (
-	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -169,6 +168,9 @@ func (r row) columns() map[string]string {
 	_, id := r.own()
 	values := map[string]string{"id": id, "version": "1", "aggregate_type": "order", "event_type": "created", "payload": r.payload, "status": r.status,
 		"created_at": "2026-01-01 00:00:00+00"}
+	if r.aggregate != "" {
+		values["aggregate_id"] = r.aggregate
+	}
 	if !r.due.IsZero() {
 		values["due_at"] = r.due.UTC().Format("2006-01-02 15:04:05.999999-07")
 	}
@@ -201,9 +203,7 @@ func (p *pgClient) logical(r row, xid uint32) []byte {
 	values, prefix := r.columns(), event.EmittedPrefix(p.outbox[table].oid)
 	fields := []string{values["id"], values["aggregate_type"], values["event_type"], values["created_at"]}
 	content := fmt.Appendf(nil, "%d %d %d - - %d\n%s%s", len(fields[0]), len(fields[1]), len(fields[2]), len(fields[3]), strings.Join(fields, ""), values["payload"])
-	inner := sha256.Sum256(slices.Concat(p.secret, fmt.Appendf(nil, "%s %d ", prefix, xid), content))
-	signature := sha256.Sum256(slices.Concat(p.secret, inner[:]))
-	content = slices.Concat(fmt.Appendf(nil, "%x ", signature), content)
+	content = p.sign(prefix, xid, content)
 
 	message := binary.BigEndian.AppendUint64([]byte{'M', 1}, uint64(r.at.Commit)) // 1: transactional
 	message = append(message, prefix+"\x00"...)

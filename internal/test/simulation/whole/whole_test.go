@@ -25,6 +25,8 @@ var mixes = []Mix{
 	{Name: "two relays", Events: 40, Faults: 8, Relays: 2},
 	{Name: "two relays, replicas and quick consumers", Events: 40, Faults: 8, Relays: 2, Replicas: true, Consumers: true},
 	{Name: "a large event", Events: 40, Faults: 6, Relays: 2, Large: true},
+	{Name: "a held aggregate", Events: 40, Faults: 8, Relays: 2, Large: true, Holds: true},
+	{Name: "a held aggregate and quick consumers", Events: 40, Faults: 10, Large: true, Holds: true, Consumers: true},
 	{Name: "others apart", Events: 40, Faults: 14, Relays: 2, Others: 10, Apart: true},
 	{Name: "others on the relay's subjects", Events: 40, Faults: 8, Others: 3},
 	{Name: "a second outbox", Events: 40, Faults: 8, Others: 3, Rival: true},
@@ -79,7 +81,7 @@ func migrated(t *testing.T, mix Mix) *catalog {
 func TestHistories(t *testing.T) {
 	testenv.CI(t)
 	seed := testenv.Number(t, "SIMULATE_SEED", uint64(1))
-	histories := testenv.Number(t, "SIMULATE_WHOLE", uint64(312)) // Each result of mixOf comes three times.
+	histories := testenv.Number(t, "SIMULATE_WHOLE", uint64(360)) // Each result of mixOf comes three times.
 	t.Logf("SIMULATE_SEED=%d draws the same histories, though not each of their steps", seed)
 	catalogs := map[Mix]*catalog{}
 	for _, mix := range []Mix{{}, {Several: true}, {Rows: true}, {Several: true, Rows: true}} {

@@ -12,6 +12,7 @@ import (
 	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/event"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/outbox/sweep"
 	"outbox-relay/sink/window"
 )
@@ -25,6 +26,7 @@ type Mix struct {
 	Consumers   bool // messages are consumed at once
 	Replicas    bool // the stream has some
 	Large       bool // the stream refuses one event for its size
+	Holds       bool // events have aggregates, and an operator retries or deletes the large one
 	Others      int  // messages of other publishers
 	Apart       bool // they have subjects of their own
 	Rival       bool // they come from a second outbox, with the ids and payloads of this one
@@ -63,6 +65,8 @@ type world struct {
 	givenUp provenance.Incident
 	// hasReusedHole is true once the stream has gone back past a sequence that an earlier cut had emptied.
 	hasReusedHole bool
+	// isLimitRaised is true once the stream takes the large event.
+	isLimitRaised bool
 	// standbyCaughtUpAt is when the standby has all WAL that was written so far.
 	standbyCaughtUpAt time.Time
 	// stalledUntil is when the last stall of a relay's connections ends.
@@ -92,7 +96,8 @@ type database struct {
 	wal        pglogrepl.LSN // where it ends
 	rows       []row         // in commit order
 	notes      []note        // in commit order
-	slot       *slot         // nil: there is none
+	holds      []holdEntry
+	slot       *slot // nil: there is none
 	checkpoint *record.Checkpoint
 	epoch      int // of the relay that has claimed the checkpoint last
 }
@@ -102,6 +107,7 @@ type row struct {
 	content
 	edits
 	commitTimes
+	holding
 	inserted  content // as WAL has it
 	xmin      uint32
 	committed time.Time
@@ -167,6 +173,9 @@ func (w *world) commit(events int) {
 				r.status = emitted
 			}
 		}
+		if w.mix.Holds {
+			r.aggregate = w.drawAggregate(r.id)
+		}
 		r.inserted, r.xmin, r.committed = r.content, xid, time.Now()
 		if w.mix.Rows && r.status != emitted && r.id != large {
 			w.editNewRow(&r)
@@ -193,10 +202,11 @@ func (m message) rowID() string {
 	return id
 }
 
-// outcome writes the status of a row that has the version, which is in its stored form.
-func (p *database) outcome(id, status, version string) {
+// outcome writes the status of a row that has the version, which is in its stored form. reason is that of a failure.
+func (p *database) outcome(id, status, version, reason string) {
 	if r := p.row(id); r != nil && !r.isInvisible && r.status != emitted && r.status != cancelled && r.status != deleted && r.hasVersion(version) {
 		r.status = status
+		r.isFollower = fault.ParkedAsFollower.Begins(reason)
 	}
 }
 
@@ -230,7 +240,7 @@ func (w *world) publish(m message, after uint64) window.Ack {
 	id, last := m.id, w.stream.last()
 	w.checkCommitted(m)
 	switch {
-	case w.mix.Large && id == large && (after == last || w.one(2)):
+	case w.mix.Large && !w.isLimitRaised && id == large && (after == last || w.one(2)):
 		return window.Ack{Stream: []byte(streamName), Code: 10054, Text: "message size exceeds maximum allowed"}
 	case after != last:
 		w.tell("%s is refused behind %d: the stream ends at %d", id, after, last)
@@ -289,7 +299,7 @@ func (w *world) check() {
 	}
 	for i := len(p.rows) - 1; i >= 0; i-- {
 		if e := p.rows[i]; e.end <= p.slot.confirmed {
-			if w.waits(e) && !e.touched && !e.unproven && e.at.Commit >= p.slot.from {
+			if w.waits(e) && !e.touched && !e.unproven && e.retries == 0 && e.at.Commit >= p.slot.from {
 				w.fault = fmt.Sprintf("%s is confirmed, and has no outcome", e.id)
 			}
 			return
@@ -328,7 +338,7 @@ func (w *world) verdict() string {
 			continue
 		}
 		switch refused := w.mix.Large && e.id == large; {
-		case refused && len(at) == 0 && e.status == "failed":
+		case refused && len(at) == 0 && (e.status == "failed" || e.status == deleted):
 			continue
 		case len(at) == 0:
 			return e.id + " is lost"
@@ -343,5 +353,5 @@ func (w *world) verdict() string {
 		}
 		before = at[0]
 	}
-	return ""
+	return w.judgeAggregateOrder()
 }

@@ -1,0 +1,300 @@
+package checkpoint
+
+// This file has the statements on outbox_relay_holds. record.HoldEntry explains the terms.
+//
+// The rows of the outbox decide whether an entry still counts, since operators retry and delete rows without touching this table.
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/event"
+	"outbox-relay/internal/outbox"
+	"outbox-relay/internal/postgres"
+)
+
+// appendToHolds adds entries at the ends of their holds. It must be followed by an action for a conflict, and a parenthesis.
+const appendToHolds = `,
+	appended as (insert into {holds} as h (outbox, id, aggregate, place, commit_lsn, ordinal)
+		select distinct on (u.outbox, u.id) u.outbox, u.id, u.aggregate,
+			u.number + coalesce((select max(place) from {holds} where outbox = u.outbox::regclass and aggregate = u.aggregate), 0),
+			nullif(u.commit_lsn, '0/0'), nullif(u.ordinal, 0)
+		from advanced, unnest(@hold_outboxes::oid[], @hold_ids::text[], @hold_aggregates::bigint[], @hold_commits::text[]::pg_lsn[], @hold_ordinals::bigint[])
+			with ordinality as u(outbox, id, aggregate, commit_lsn, ordinal, number)
+		order by u.outbox, u.id, u.number on conflict (outbox, id) `
+
+// keepPlace lets an event that is parked again keep its place, unless its row has been given another aggregate.
+const keepPlace = `do update set aggregate = excluded.aggregate, place = excluded.place where h.aggregate <> excluded.aggregate)`
+
+// addHolds makes the statement list the parked events that hold or follow.
+func (q *statement) addHolds(items []tracker.Item) {
+	var entries []record.HoldEntry
+	for _, item := range items {
+		if item.Outcome == tracker.Parked && item.Rejected.Hold != nil {
+			entries = append(entries, record.HoldEntry{Aggregate: *item.Rejected.Hold, ID: string(item.ID)})
+		}
+	}
+	if len(entries) > 0 {
+		q.text += q.store.sql(appendToHolds + keepPlace)
+		maps.Copy(q.args, q.store.makeHoldArguments(entries))
+	}
+}
+
+func (s *Store) makeHoldArguments(entries []record.HoldEntry) pgx.NamedArgs {
+	var outboxes []uint32
+	var ids, commits []string
+	var aggregates []int64
+	var ordinals []uint64
+	for _, entry := range entries {
+		_, ownID := s.table.Identify(entry.ID)
+		outboxes = append(outboxes, entry.Aggregate.Table)
+		ids = append(ids, ownID)
+		aggregates = append(aggregates, entry.Aggregate.Digest)
+		commits = append(commits, entry.Position.Commit.String())
+		ordinals = append(ordinals, entry.Position.Ordinal)
+	}
+	return pgx.NamedArgs{"hold_outboxes": outboxes, "hold_ids": ids, "hold_aggregates": aggregates, "hold_commits": commits, "hold_ordinals": ordinals}
+}
+
+// ListAhead adds followers to their holds before the checkpoint reaches them. It leaves out those whose ids have an entry already,
+// and returns the ids of the others.
+func (s *Store) ListAhead(ctx context.Context, followers []record.HoldEntry) (listed []string, _ error) {
+	return s.changeHolds(ctx, appendToHolds+`do nothing returning outbox, id)`, "appended", followers)
+}
+
+// removeFromHolds deletes entries. It keeps those of followers that the checkpoint hasn't reached, since matching needs them after
+// a crash. A position before the confirmed LSN or beyond the end of WAL is from another slot or cluster.
+var removeFromHolds = `,
+	removed as (delete from {holds} where ctid = any (array(select h.ctid
+			from advanced, (select * from {checkpoints}` + postgres.WhereSlot("@slot") + `) as c,
+				unnest(@hold_outboxes::oid[], @hold_ids::text[]) as u(outbox, id),
+				lateral (select ctid, * from {holds} where outbox = u.outbox::regclass and id = u.id offset 0) as h
+			where ((h.commit_lsn, h.ordinal) > (c.commit_lsn, c.ordinal)
+				and h.commit_lsn between c.confirmed_lsn and pg_catalog.pg_current_wal_insert_lsn()) is not true))
+		returning outbox, id)`
+
+// changeHolds runs a statement on the entries, if this relay still owns the checkpoint. It returns the ids that the named
+// expression returns.
+func (s *Store) changeHolds(ctx context.Context, text, expression string, entries []record.HoldEntry) ([]string, error) {
+	var outboxes []uint32
+	var ids []string
+	q := s.begin(stay+text, s.makeHoldArguments(entries))
+	q.results = `, array(select outbox::oid from ` + expression + `), array(select id from ` + expression + `)`
+	q.dest = []any{&outboxes, &ids}
+	if err := q.runClaimed(ctx); err != nil {
+		return nil, err
+	}
+	tables := s.indexTables()
+	for i, id := range ids {
+		ids[i] = tables[outboxes[i]].Naming.Name(id)
+	}
+	return ids, nil
+}
+
+// indexTables returns the relay's tables by their OIDs.
+func (s *Store) indexTables() map[uint32]*outbox.Table {
+	tables := map[uint32]*outbox.Table{}
+	for _, table := range s.table.All() {
+		tables[table.Layout.OID] = &table
+	}
+	return tables
+}
+
+// ListHeldAggregates returns the aggregates that have a hold. With OUTBOX_AFTER_PUBLISH=keep, none has.
+func (s *Store) ListHeldAggregates(ctx context.Context) ([]event.Aggregate, error) {
+	if s.table.Mode == outbox.Keep {
+		return nil, nil
+	}
+	rows, _ := s.conn.Query(ctx, s.sql(`select distinct outbox::oid, aggregate as held_aggregate from {holds} where outbox = any ($1::oid[]::regclass[])`),
+		s.tableOIDs())
+	aggregates, err := pgx.CollectRows(rows, pgx.RowToStructByPos[event.Aggregate])
+	return aggregates, s.explain("read the holds of the", err)
+}
+
+// ReadHolds returns the holds for a session that begins after the given position.
+func (s *Store) ReadHolds(ctx context.Context, after event.Position) (holds record.Holds, err error) {
+	holds.Aggregates, err = s.ListHeldAggregates(ctx)
+	if err != nil || len(holds.Aggregates) == 0 {
+		return holds, err
+	}
+	rows, _ := s.conn.Query(ctx, s.sql(`select outbox::oid, id, commit_lsn::text as listed_commit from {holds}
+		where outbox = any ($1::oid[]::regclass[]) and (commit_lsn, ordinal) > ($2::pg_lsn, $3::bigint)
+			and commit_lsn <= pg_catalog.pg_current_wal_insert_lsn()`), s.tableOIDs(), after.Commit.String(), after.Ordinal)
+	holds.Followers = record.ListedFollowers{}
+	tables := s.indexTables()
+	var table uint32
+	var id, commit string
+	_, err = pgx.ForEachRow(rows, []any{&table, &id, &commit}, func() (err error) {
+		holds.Followers[tables[table].Naming.Name(id)], err = postgres.ParseLSN(commit)
+		return err
+	})
+	return holds, s.explain("read the holds of the", err)
+}
+
+// readEntries returns the first entries of the aggregates' holds, in order, up to the number that limits has for each.
+func (s *Store) readEntries(ctx context.Context, limits map[event.Aggregate]int) ([]record.HoldEntry, error) {
+	var outboxes []uint32
+	var digests []int64
+	var counts []int
+	for aggregate, limit := range limits {
+		outboxes = append(outboxes, aggregate.Table)
+		digests = append(digests, aggregate.Digest)
+		counts = append(counts, limit)
+	}
+	rows, _ := s.conn.Query(ctx, s.sql(`select u.outbox, u.aggregate, h.id as held_id
+		from unnest($1::oid[], $2::bigint[], $3::int[]) as u(outbox, aggregate, wanted),
+			lateral (select id, place from {holds} where outbox = u.outbox::regclass and aggregate = u.aggregate order by place, id limit u.wanted) as h
+		order by h.place, h.id`), outboxes, digests, counts)
+	tables := s.indexTables()
+	var ids []string
+	entries, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (entry record.HoldEntry, _ error) {
+		if err := row.Scan(&entry.Aggregate.Table, &entry.Aggregate.Digest, &entry.ID); err != nil {
+			return entry, err
+		}
+		entry.ID = tables[entry.Aggregate.Table].Naming.Name(entry.ID)
+		ids = append(ids, entry.ID)
+		return entry, nil
+	})
+	if err != nil {
+		return nil, s.explain("read the holds of the", err)
+	}
+	states, err := s.ReadHoldStates(ctx, ids)
+	for i := range entries {
+		entries[i].State = states[entries[i].ID]
+	}
+	return entries, err
+}
+
+// HoldsPage is how many aggregates one call of FindUnblocked should get, and how many finished entries one statement removes.
+const HoldsPage = 1000
+
+// TrimHolds returns the first entries of the aggregates' holds, up to the number that limits has for each. It deletes the finished
+// entries that it meets. An aggregate whose hold is empty then is missing from the result.
+func (s *Store) TrimHolds(ctx context.Context, limits map[event.Aggregate]int) (map[event.Aggregate][]record.HoldEntry, error) {
+	holds := map[event.Aggregate][]record.HoldEntry{}
+	for wanted := limits; len(wanted) > 0; {
+		entries, err := s.readEntries(ctx, wanted)
+		if err != nil {
+			return nil, err
+		}
+		removed, err := s.removeFinished(ctx, entries)
+		if err != nil {
+			return nil, err
+		}
+		trimmed := map[event.Aggregate]int{}
+		for _, entry := range entries {
+			if removed[entry.ID] {
+				trimmed[entry.Aggregate] = limits[entry.Aggregate] + HoldsPage/len(wanted)
+			}
+		}
+		for _, entry := range entries {
+			if trimmed[entry.Aggregate] == 0 && len(holds[entry.Aggregate]) < limits[entry.Aggregate] {
+				holds[entry.Aggregate] = append(holds[entry.Aggregate], entry)
+			}
+		}
+		wanted = trimmed
+	}
+	return holds, nil
+}
+
+// removeFinished deletes the finished ones among the entries, and returns the ids that it has deleted.
+func (s *Store) removeFinished(ctx context.Context, entries []record.HoldEntry) (map[string]bool, error) {
+	finished := slices.DeleteFunc(slices.Clone(entries), func(entry record.HoldEntry) bool { return entry.State != record.Finished })
+	if len(finished) == 0 {
+		return nil, nil
+	}
+	ids, err := s.changeHolds(ctx, removeFromHolds, "removed", finished)
+	removed := map[string]bool{}
+	for _, id := range ids {
+		removed[id] = true
+	}
+	return removed, err
+}
+
+// FindUnblocked returns those of the aggregates whose hold doesn't begin with a blocking event. Each has the id of its first entry,
+// or an empty id if its hold is empty. FindUnblocked only reads.
+func (s *Store) FindUnblocked(ctx context.Context, aggregates []event.Aggregate) (map[event.Aggregate]string, error) {
+	limits := map[event.Aggregate]int{}
+	unblocked := map[event.Aggregate]string{}
+	for _, aggregate := range aggregates {
+		limits[aggregate] = 1
+		unblocked[aggregate] = ""
+	}
+	entries, err := s.readEntries(ctx, limits)
+	if err != nil {
+		return nil, err
+	}
+	for _, first := range entries {
+		unblocked[first.Aggregate] = first.ID
+		if first.State == record.Blocking {
+			delete(unblocked, first.Aggregate)
+		}
+	}
+	return unblocked, nil
+}
+
+// ReadHoldStates returns the state of the row of each id. An outcome that waits among the leftovers counts as written.
+func (s *Store) ReadHoldStates(ctx context.Context, ids []string) (map[string]record.HoldState, error) {
+	states := map[string]record.HoldState{}
+	if len(ids) == 0 {
+		return states, nil
+	}
+	for _, part := range s.table.Parts(ids) {
+		if err := s.readTableHoldStates(ctx, part, states); err != nil {
+			return nil, err
+		}
+	}
+	rows, _ := s.conn.Query(ctx, s.sql(`select id, outcome from {leftovers} where slot = $1 and id = any ($2::text[]) and waiting`), s.table.Slot, ids)
+	var id, outcome string
+	_, err := pgx.ForEachRow(rows, []any{&id, &outcome}, func() error {
+		// A follower isn't published while its failure waits, since that failure would overwrite the mark later.
+		states[id] = min(states[id], record.Blocking)
+		if outcome == "published" {
+			states[id] = record.Finished
+		}
+		return nil
+	})
+	return states, s.explain("read the leftovers of the", err)
+}
+
+// unreadablePause is how long one of several tables is left alone after a failed read, since each attempt may wait for a lock.
+const unreadablePause = 3 * time.Second
+
+// readTableHoldStates adds the states of one table's rows. If one of several tables can't be read, its rows count as blocking.
+func (s *Store) readTableHoldStates(ctx context.Context, part outbox.Part, states map[string]record.HoldState) error {
+	table := part.Table
+	var ids []string
+	for _, id := range part.IDs {
+		ids = append(ids, part.Known(id))
+		states[part.Known(id)] = record.Blocking
+	}
+	if time.Since(s.unreadableAt[table.Layout.OID]) < unreadablePause {
+		return nil
+	}
+	rows, err := s.table.RowStates(ctx, s.conn, ids)
+	_, isRefused := errors.AsType[*pgconn.PgError](err)
+	if isRefused && s.table.Several() && !s.conn.IsClosed() {
+		s.unreadableAt[table.Layout.OID] = time.Now()
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	for _, id := range ids {
+		switch row := rows[id]; {
+		case row.IsFollower:
+			states[id] = record.Following
+		case row.Status != "pending" && row.Status != "failed":
+			states[id] = record.Finished
+		}
+	}
+	return nil
+}
