@@ -30,7 +30,7 @@ func TestRowUpdatedDuringTheStatement(t *testing.T) {
 	store, conn := b.begun("relay")
 	id := b.rows()[0]
 	application := b.connect("writer")
-	_, err := application.Exec(t.Context(), `begin; select from outbox_relay_checkpoints for update; update events set aggregate_id = 'new' where id = '`+id+`'`)
+	_, err := application.Exec(t.Context(), `begin; select from outbox_relay_checkpoints for update; update events set version = 2 where id = '`+id+`'`)
 	b.must(err)
 	var recorded checkpoint.Recorded
 	done := make(chan error)
@@ -50,7 +50,7 @@ func TestRowUpdatedDuringTheStatement(t *testing.T) {
 	b.must(err)
 	_, _, err = store.WriteLeftovers(t.Context(), leftovers)
 	b.must(err)
-	if got := b.text(`select status || ' ' || aggregate_id from events where id = $1`, id); got != "published new" {
+	if got := b.text(`select status || ' ' || version from events where id = $1`, id); got != "published 2" {
 		t.Errorf("the row is %s", got)
 	}
 }

@@ -35,6 +35,7 @@ func (t Target) placeholders() *strings.Replacer {
 		"{emit_signed}", emitSigned,
 		"{database}", databaseOID,
 		"{live_slots}", liveSlots,
+		"{is_api_role}", postgres.IsAPIRole("acl.grantee", "c"),
 		"{publication_name}", quoteLiteral(t.Publication) + "::name",
 	}
 	for key, parts := range map[string][]string{

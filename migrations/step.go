@@ -38,7 +38,8 @@ func (t Target) steps() []step {
 	return t.expandSteps(slices.Concat(
 		t.outboxRefusals(), t.triggerRefusals(),
 		[]step{t.createSchemaStep()}, t.ownTableSteps(), t.secretSteps(), t.versionSteps(),
-		t.outboxSteps(), t.triggerSteps(), []step{t.idIndexStep(), t.failedIndexStep()}, t.functionSteps(),
+		t.outboxSteps(), t.dropGuardSteps(), t.triggerSteps(), []step{t.idIndexStep(), t.failedIndexStep(), t.apiRolesStep()},
+		t.functionSteps(), t.guardSteps(),
 	))
 }
 

@@ -14,7 +14,7 @@ const (
 
 // asIsSteps is the definition for a table that is used as it is. No step changes the table or its schema.
 func (t Target) asIsSteps() []step {
-	return slices.Concat(t.asIsRefusals(), []step{t.createSchemaStep()}, t.ownTableSteps(), t.secretSteps(), t.functionSteps())
+	return slices.Concat(t.asIsRefusals(), []step{t.createSchemaStep()}, t.ownTableSteps(), t.secretSteps(), []step{t.apiRolesStep()}, t.functionSteps())
 }
 
 func (t Target) asIsRefusals() []step {

@@ -34,25 +34,10 @@ func (t Target) definerSteps(definers string) (steps []step) {
 	return steps
 }
 
-// grantEmit returns PL/pgSQL that grants a new outbox_emit to the roles that may insert, except as Target.Writer says. An HTTP API
-// switches to such a role for anonymous requests, and relies on row level security, which the function bypasses.
+// grantEmit returns PL/pgSQL that grants a new outbox_emit to the roles that may insert. It leaves out the roles of an HTTP API, which
+// rely on row level security: the function bypasses that.
 func (t Target) grantEmit(arguments string) string {
-	function := t.functionOID(t.emitFunction(), arguments)
-	if t.Writer == "" {
-		return grantTo(writerRoles, "execute", "'function ' || "+function)
-	}
-	withheld := `select r.oid from pg_roles as r, pg_class as outbox
-        where outbox.oid = {outbox} and r.oid in (` + writerRoles + `) and r.rolname <> ` + quoteLiteral(t.Writer) + `
-            and ` + postgres.HasByDefault("r.oid", "'INSERT'", "outbox") + `
-            and not ` + postgres.HasColumnGrant("r.oid", "'INSERT'", "outbox") + `
-            and not exists (select from pg_roles as member where member.rolcanlogin and pg_has_role(member.oid, r.oid, 'usage')
-                and not pg_has_role(member.oid, outbox.relowner, 'usage'))`
-	return grantTo(writerRoles+" except "+withheld, "execute", "'function ' || "+function) + `declare withheld pg_catalog.regrole; begin
-    for withheld in ` + withheld + `
-    loop
-        raise warning 'role % may insert only by default privileges, so this grant is withheld: GRANT EXECUTE ON FUNCTION % TO %',
-            withheld, ` + function + `, withheld;
-    end loop;
-end;
-`
+	apiRoles := `select grantee from pg_class as outbox, aclexplode(relacl) as acl
+        where outbox.oid = {outbox} and ` + postgres.IsAPIRole("acl.grantee", "outbox") + ` and not ` + postgres.HasColumnGrant("acl.grantee", "'INSERT'", "outbox")
+	return grantTo(writerRoles+" except "+apiRoles, "execute", "'function ' || "+t.functionOID(t.emitFunction(), arguments))
 }

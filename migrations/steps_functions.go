@@ -3,6 +3,7 @@ package migrations
 import (
 	"fmt"
 	"regexp"
+	"strconv"
 	"strings"
 
 	"outbox-relay/internal/postgres"
@@ -38,6 +39,9 @@ func (t Target) needsEmit() string {
 // functions lists the functions, each after those that it calls.
 func (t Target) functions() []function {
 	shared := func(name, arguments string) function { return function{file: name, name: name, arguments: arguments} }
+	guard := func(name string) function {
+		return function{file: name, name: name, needed: strconv.FormatBool(!t.isAdopted())}
+	}
 	grantExecute := func(roles, name, arguments string) string {
 		return grantTo(roles, "execute", "'function ' || "+t.functionOID(name, arguments))
 	}
@@ -56,6 +60,8 @@ func (t Target) functions() []function {
 		return common
 	}
 	return append(common, []function{
+		guard("outbox_relay_refuse_copy"),
+		guard("outbox_relay_refuse_update"),
 		shared("outbox_relay_check_partition_key", "regclass"),
 		shared("outbox_relay_add_partitions", "regclass, text, int"),
 		{file: "outbox_relay_drop_partitions", name: "outbox_relay_drop_partitions", arguments: "regclass, interval", private: true},

@@ -67,7 +67,8 @@ func (t Target) createOutboxStep() step {
 	definition := constraintName.ReplaceAllStringFunc(tableDefinition.FindStringSubmatch(readSQL(file))[1], func(name string) string {
 		return quoteName(t.derivedName(strings.TrimPrefix(name, "events")))
 	})
-	return step{drift: describeMissing("table", t.Table), when: []string{`{outbox} is null`}, fix: "create table {table}" + definition}
+	return step{drift: describeMissing("table", t.Table), when: []string{`{outbox} is null`},
+		fix: "create table {table}" + definition + "\n" + revokeFromAPIRoles("c.oid = {outbox}")}
 }
 
 func (t Target) addColumnStep(column addedColumn) step {

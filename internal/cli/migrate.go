@@ -56,7 +56,7 @@ func newMigrateCommand(std streams) *cobra.Command {
 // migrationTarget returns the outbox that `migrate` creates or updates for this table.
 func migrationTarget(table outbox.Table) migrations.Target {
 	target := migrations.Target{Schema: table.Schema, Table: table.Name, Publication: table.Publication, OwnSchema: table.OwnSchema,
-		Columns: table.Columns.Extra, Names: table.Columns.Names}
+		Columns: table.Columns.Extra, Names: table.Columns.Names, AllowsUpdates: table.Columns.FollowsRows || table.Mode == outbox.Keep}
 	switch {
 	case table.Columns.AsIs:
 		target.Columns = table.Columns.Required()
@@ -103,7 +103,6 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	for i, table := range tables {
 		target := migrationTarget(table)
 		target.Partitioned = partitioned
-		target.Writer = roles.Writer
 		target.BeforeCommit = func(ctx context.Context, conn *pgx.Conn) error {
 			return checkAndGrant(ctx, conn, table, roles, cfg.Relay.Housekeeping.Uses())
 		}
@@ -223,7 +222,6 @@ func printMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	for i, table := range tables {
 		targets[i] = migrationTarget(table)
 		targets[i].Partitioned = partitioned
-		targets[i].Writer = roles.Writer
 	}
 	script, err := migrations.Script(targets, func(i int) []string {
 		return tables[i].GrantStatements(roles, cfg.Relay.Housekeeping.Uses(), nil)

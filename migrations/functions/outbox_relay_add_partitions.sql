@@ -5,7 +5,7 @@
 -- be no partition for it: a notice says so. It gives up when it must wait for a
 -- lock for more than a second, since inserts wait behind it.
 -- A partition gets the owner of its table, also if an administrator calls the function:
--- outbox_relay_drop_partitions drops no others.
+-- outbox_relay_drop_partitions drops no others. It gives nothing by default to a role that no login role inherits.
 create or replace function {schema}.outbox_relay_add_partitions(outbox regclass, unit text, ahead int) returns setof text as $$
 declare
     root  pg_class;
@@ -13,6 +13,7 @@ declare
     stem  text;
     since timestamptz;
     part  name;
+    api_role regrole;
 begin
     if unit is null or unit not in ('day', 'week', 'month') or ahead is null or ahead < 0 then
         raise exception 'cannot add partitions for % and % ahead: a day, week or month, and 0 or more ahead', coalesce(unit, 'null'), coalesce(ahead::text, 'null')
@@ -38,6 +39,12 @@ begin
             if root.relowner <> (select oid from pg_roles where rolname = current_user) then
                 execute format('alter table %I.%I owner to %s', home, part, root.relowner::regrole);
             end if;
+            for api_role in
+                select distinct grantee from pg_class as c, aclexplode(relacl) as acl
+                where c.oid = format('%I.%I', home, part)::regclass and {is_api_role}
+            loop
+                execute format('revoke all on %I.%I from %s', home, part, api_role);
+            end loop;
             return next format('%I.%I', home, part);
         exception
             when invalid_object_definition then

@@ -8,7 +8,8 @@
 -- schema that they have now, whatever the caller's search_path, and the table under its
 -- name, so that it can be replaced by another. Rows are locked in the order of their ids:
 -- two of them never deadlock. first_lock changes no row: it takes the strongest lock on the
--- table and its partitions first, since raising a lock can deadlock a migration.
+-- table and its partitions first, since raising a lock can deadlock a migration. The requests
+-- have the built-in ids in the order of their bytes, whatever the database's language.
 --
 -- An array of ids is looked up in the index whatever the planner believes of the
 -- sizes, and the statement is planned for the bounds of created_at that it gets. In a
@@ -63,14 +64,14 @@ begin
                   and (not part.bounded or e.{created_at} >= part.since and e.{created_at} < part.until)
                 returning e.{id} as place, e.{id}::text as id, retried_attempts
             ), numbered as (
-                select place, id, retried_attempts as attempt, (row_number() over (order by place) - 1) / 1000 as message
-                from retried
+                select id, retried_attempts as attempt, row_number() over (order by built_in_id collate "C", place) as number
+                from retried, lateral (select case when starts_with(id, 'event_') then id end) as sorted (built_in_id)
             ), emitted as materialized (
                 select {schema}.outbox_relay_ask({'table'}::regclass, json_build_object(
-                           'retry', json_agg(json_build_object('id', id, 'attempt', attempt) order by place))::text) as lsn
+                           'retry', json_agg(json_build_object('id', id, 'attempt', attempt) order by number))::text) as lsn
                 from numbered
-                group by message
-                order by message
+                group by (number - 1) / 1000
+                order by (number - 1) / 1000
             )
             select array(select id from retried) into found
             where (select count(lsn) from emitted) >= 0; -- reads lsn, so that it is emitted

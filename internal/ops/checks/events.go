@@ -36,6 +36,7 @@ var eventChecks = []*Check{
 	{Name: "time_zone", needs: []string{"migrations"}, judge: judgeTimeZone},
 	{Name: "backups", needs: []string{"migrations"},
 		judge: searchForAdvice(inspect.FindDumpRoles, "each role that can dump the application's tables can dump the relay's")},
+	{Name: "api_roles", needs: []string{"migrations"}, judge: judgeAPIRoles},
 	{Name: "other_roles", needs: []string{"migrations"},
 		judge: searchForAdvice(inspect.FindUnintendedRoles, "none is known to have the relay's or a writer's privileges by accident")},
 	{Name: "indexes", needs: []string{"migrations"}, judge: searchForAdvice(findInEach(inspect.CheckIndexes), "none is known to slow down lookups by id")},
@@ -62,6 +63,14 @@ func searchForAdvice(find tableFinder, note string) judge {
 		}
 		return advise(fault.Join(found)), err
 	}
+}
+
+func judgeAPIRoles(ctx context.Context, f *facts.Set) (Result, error) {
+	found, err := facts.AskTables(ctx, f, findInEach(inspect.CheckAPIRoles))
+	if len(found) == 0 {
+		return pass("none can publish events by default privileges"), err
+	}
+	return reportAs(Fault, nil, fault.Join(found)), err
 }
 
 // judgeStatuses only warns before the first start on an application's table. Its poller is still running, and may give each row

@@ -36,6 +36,8 @@ type bundle struct {
 	js      jetstream.JetStream
 	env     map[string]string
 	granted map[string]bool // variables whose grants the relay's role has
+	// allowsUpdates is true once allowUpdates has run.
+	allowsUpdates bool
 }
 
 // setup uses the shared Postgres, with a slot named after the test.
@@ -102,6 +104,20 @@ func (b *bundle) grant() {
 	testenv.GrantRoles(b, b.url, slices.Collect(maps.Keys(b.granted))...)
 }
 
+// allowUpdates does what migrate does with `rows` or `keep`: it lets the test change the messages of pending rows.
+func (b *bundle) allowUpdates() {
+	b.Helper()
+	if b.allowsUpdates {
+		return
+	}
+	b.allowsUpdates = true
+	b.exec(`do $$ declare outbox regclass; begin
+		for outbox in select tgrelid from pg_trigger where tgname = 'check_outbox_update' and tgparentid = 0 loop
+			execute format('drop trigger check_outbox_update on %s', outbox);
+		end loop;
+	end $$`)
+}
+
 // asRelay lets a relay that would run as anybody run as the role and the user
 // that deploy/ has for it: these are for its own names of table, stream and subjects.
 func (b *bundle) asRelay(env map[string]string) map[string]string {
@@ -109,6 +125,9 @@ func (b *bundle) asRelay(env map[string]string) map[string]string {
 	if env["OUTBOX_SUBJECT"] != "" || env["OUTBOX_STREAM"] != "" {
 		delete(env, "OUTBOX_NATS_USER")
 		delete(env, "OUTBOX_NATS_PASSWORD")
+	}
+	if env["OUTBOX_FOLLOW"] == "rows" || env["OUTBOX_AFTER_PUBLISH"] == "keep" {
+		b.allowUpdates()
 	}
 	if env["OUTBOX_TABLE"] != "" || env["OUTBOX_POSTGRES_URL"] == "" {
 		return env

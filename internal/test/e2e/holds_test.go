@@ -8,6 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/outbox/sweep"
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -85,7 +86,15 @@ func (h *holdSetup) passOther() {
 func (h *holdSetup) requireNext(ids ...[]string) {
 	h.Helper()
 	h.published = append(h.published, slices.Concat(ids...)...)
-	h.requireStream(h.published)
+	testenv.Eventually(h, fmt.Sprint(len(h.published), " messages"), func() bool { return h.last() >= uint64(len(h.published)) })
+	var got []string
+	for _, m := range h.messages() {
+		id, _ := sweep.RowID(m.id)
+		got = append(got, id)
+	}
+	if diff := firstDifference(got, h.published); diff != "" {
+		h.Fatal(diff)
+	}
 }
 
 func (h *holdSetup) awaitParked(n int) {
@@ -98,8 +107,13 @@ func (h *holdSetup) retry(ids ...string) {
 	h.expect(0, "pending again", "retry "+strings.Join(ids, " "), h.asOwner())
 }
 
-func (h *holdSetup) repair(id string) {
-	h.exec(`update `+h.table+` set headers = null where id::text = $1`, id)
+// repairAndRetry corrects the first row, and retries all. With `rows`, a corrected row of your own table is pending again at once.
+func (h *holdSetup) repairAndRetry(ids ...string) {
+	h.Helper()
+	h.exec(`update `+h.table+` set headers = null where id::text = $1`, ids[0])
+	if h.table == "events" || h.env["OUTBOX_FOLLOW"] != "rows" {
+		h.retry(ids...)
+	}
 }
 
 func TestParkedEventHoldsItsAggregate(t *testing.T) {
@@ -121,8 +135,7 @@ func TestParkedEventHoldsItsAggregate(t *testing.T) {
 		requireLeaves(h, r)
 		late = append(late, h.commit("a", "null", 1)...)
 		h.streaming()
-		h.repair(first[0])
-		h.retry(first[0])
+		h.repairAndRetry(first[0])
 		h.requireNext(first, early)
 		h.awaitParked(4)
 
@@ -141,14 +154,13 @@ func TestFollowersAreCountedApart(t *testing.T) {
 	first := h.commit("a", badHeaders, 1)
 	followers := h.commit("a", "null", 2500)
 	h.awaitParked(2501)
-	status := strings.Join(strings.Fields(h.expect(1, "", "status")), " ")
+	status := strings.Join(strings.Fields(h.expect(0, "", "status")), " ")
 	for _, want := range []string{"parked 1 followers 2,500", "1 row is parked, such as " + first[0], "2,500 rows are held behind"} {
 		if !strings.Contains(status, want) || strings.Contains(status, followers[2499]) {
 			t.Fatalf("status lacks %q, or lists a follower:\n%s", want, status)
 		}
 	}
-	h.repair(first[0])
-	h.retry(first[0])
+	h.repairAndRetry(first[0])
 	if output := h.expect(0, "", "wait"); strings.Contains(output, "Not published") {
 		t.Fatalf("wait has returned before the followers were published:\n%s", output)
 	}
@@ -169,8 +181,7 @@ func TestRetryOfAllFollowsTheOrderOfCommits(t *testing.T) {
 		middle := h.commit("a", "null", 2)
 		h.must(tx.Commit(h.Context()))
 		h.awaitParked(4)
-		h.repair(first[0])
-		h.retry(slices.Concat(first, middle, []string{last})...)
+		h.repairAndRetry(slices.Concat(first, middle, []string{last})...)
 		h.requireNext(first, middle, []string{last})
 	})
 }
@@ -209,8 +220,7 @@ func TestRefusedEventHoldsEventsInFlight(t *testing.T) {
 		h.exec(`commit`)
 		h.passOther()
 		h.awaitParked(201)
-		h.repair(first[0])
-		h.retry(first[0])
+		h.repairAndRetry(first[0])
 		h.requireNext(first, followers)
 	})
 }
@@ -226,7 +236,7 @@ func TestCrashBetweenFollowers(t *testing.T) {
 	followers := h.commit("a", "null", 1)
 	h.awaitParked(2)
 
-	recording := h.barred("events")
+	recording := h.holdRecording()
 	var want []string
 	h.exec(`begin`)
 	for range 5 {
@@ -239,8 +249,7 @@ func TestCrashBetweenFollowers(t *testing.T) {
 
 	h.streaming()
 	h.awaitParked(12)
-	h.repair(first[0])
-	h.retry(first[0])
+	h.repairAndRetry(first[0])
 	want = slices.Concat(want, first, followers)
 	got = append(got, h.consume(len(want)-len(got))...)
 	if diff := firstDifference(got, want); diff != "" || h.last() != uint64(len(want)) {

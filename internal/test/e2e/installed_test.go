@@ -94,7 +94,7 @@ func TestWriterMayNameTheTriggersColumns(t *testing.T) {
 			b.exec(`set role ` + writer)
 			b.exec(`insert into events (aggregate_type, event_type, payload,
 					id, version, status, published_at, failed_at, failed_reasons, failed_attempts, retried_at, retried_attempts)
-				values ('a', 'b', '1', 'mine', default, 'published', default, default, default, default, default, default)`)
+				values ('a', 'b', '1', 'mine', default, 'pending', default, default, default, default, default, default)`)
 			// The time chooses a row's partition, so the trigger can't overwrite it there.
 			_, err := b.sql.Exec(t.Context(), `insert into events (aggregate_type, event_type, payload, created_at) values ('a', 'b', '1', '2000-01-01')`)
 			if postgres.HasCode(err, pgerrcode.InsufficientPrivilege) != (flag == "--partitioned=true") {

@@ -1,0 +1,47 @@
+package migrations
+
+// Default privileges can give every new table to the roles of an HTTP API, such as Supabase's anon. This file takes those grants back.
+
+import "outbox-relay/internal/postgres"
+
+// revokeFromAPIRoles returns PL/pgSQL that takes from the API roles their privileges on the relations c that meet a condition.
+func revokeFromAPIRoles(condition string) string {
+	return `declare granted pg_catalog.record; begin
+    for granted in select distinct c.oid::regclass as relation, grantee::regrole as role from pg_class as c, aclexplode(relacl) as acl
+        where (` + condition + `) and ` + postgres.IsAPIRole("acl.grantee", "c") + `
+    loop
+        execute format('revoke all on %s from %s cascade', granted.relation, granted.role);
+        raise warning 'role % gets none of its default privileges on what migrate has created, since no login role inherits it: '
+            'if the application or the relay uses that role, name it with --grant-writer or --grant-relay', granted.role;
+    end loop;
+end;
+`
+}
+
+// apiRolesStep runs whenever migrate has installed or upgraded something. The relay's role is known by its grant on columns.
+//
+// An existing outbox keeps the grants of a role that may insert, since the application may use that role. doctor reports it.
+func (t Target) apiRolesStep() step {
+	relations := isOwnTable()
+	if !t.isAsIs() {
+		relations += `
+            or c.oid in (select objid from pg_depend where classid = 'pg_class'::regclass and refobjid = to_regclass({'versions'}) and deptype = 'i')`
+	}
+	if !t.isAdopted() {
+		relations += `
+            or ` + isBuiltInTable + ` and c.oid in ` + postgres.TableTree("{outbox}") + `
+                and not has_any_column_privilege(grantee, {outbox}, 'INSERT')`
+	}
+	return step{
+		drift: "default privileges give objects to a role that no login role inherits",
+		when: []string{`pg_current_xact_id_if_assigned() is not null`,
+			`exists (select from pg_class as c, aclexplode(relacl) as acl where (` + exceptRelay(relations) + `) and ` + postgres.IsAPIRole("acl.grantee", "c") + `)`},
+		fix: revokeFromAPIRoles(exceptRelay(relations)),
+	}
+}
+
+// exceptRelay adds to a condition that the grantee is not the relay's role.
+func exceptRelay(condition string) string {
+	return `(` + condition + `) and not exists (select from pg_class as outbox
+            where outbox.oid = {outbox} and ` + postgres.HasColumnGrant("acl.grantee", "'UPDATE'", "outbox") + `)`
+}
