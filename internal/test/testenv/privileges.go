@@ -98,6 +98,15 @@ func OtherUser(tb testing.TB) *server.User {
 	return user
 }
 
+// ConsumerUser is one with the permissions of deploy/nats/consumer.conf, with the name and the password "email".
+func ConsumerUser(tb testing.TB) *server.User {
+	tb.Helper()
+	user := includedUser(tb, "consumer.conf")
+	user.Username = "email"
+	user.Password = "email"
+	return user
+}
+
 // ServiceUser is a user with the permissions that deploy/nats/permissions.conf gives a service of that name
 // (orders) by the command in it.
 func ServiceUser(tb testing.TB, service string) *server.User {
