@@ -29,6 +29,9 @@ func (s *Server) search(_ http.ResponseWriter, r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if hidden && query.AggregateID != "" {
+		return nil, s.refuseAggregateSearch()
+	}
 	answer := searchAnswer{Events: []details{}, Hidden: hidden}
 	if !s.searching.TryLock() {
 		return nil, refusal(http.StatusTooManyRequests, "another search is running: try again")
@@ -48,4 +51,13 @@ func (s *Server) search(_ http.ResponseWriter, r *http.Request) (any, error) {
 		answer.Events = append(answer.Events, append(details{{"event", e.ID}}, describeEvent(e)...))
 	}
 	return answer, nil
+}
+
+// refuseAggregateSearch is the answer to a search by aggregate without a token. An aggregate's id can be a person's, and easy to guess.
+func (s *Server) refuseAggregateSearch() error {
+	const command = "run `outbox-relay show --aggregate-id ID`"
+	if s.Token == nil {
+		return refusal(http.StatusForbidden, "a search by aggregate id needs OUTBOX_HTTP_TOKEN, which is not set: set it, or %s", command)
+	}
+	return refusal(http.StatusUnauthorized, "a search by aggregate id needs the token of OUTBOX_HTTP_TOKEN: enter it, or %s", command)
 }
