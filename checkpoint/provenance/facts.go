@@ -22,9 +22,11 @@ type Facts struct {
 	// Database identifies the database in which the OIDs and transaction ids hold. A restored dump has other ones.
 	Database string `json:"database,omitempty"`
 	// DatabaseOID is the database's OID at the last start. CREATE DATABASE with a TEMPLATE changes it, and keeps the OIDs of the tables.
-	DatabaseOID uint32  `json:"database_oid,omitempty"`
-	Tables      []Table `json:"tables,omitempty"`
-	Losses      []Loss  `json:"losses,omitempty"`
+	DatabaseOID uint32 `json:"database_oid,omitempty"`
+	// SourceNames is nil until a session has recorded them.
+	SourceNames *SourceNames `json:"source_names,omitempty"`
+	Tables      []Table      `json:"tables,omitempty"`
+	Losses      []Loss       `json:"losses,omitempty"`
 	// Holes, ConsumersAhead and Refill are the findings of package audit. Each has its own key, which an older release leaves alone.
 	Holes          []Hole          `json:"holes,omitempty"`
 	ConsumersAhead []ConsumerAhead `json:"consumers_ahead,omitzero"`

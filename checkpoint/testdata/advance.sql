@@ -31,8 +31,8 @@ with advanced as (
 	bad_listed as materialized (select u.* from advanced, unnest(@bad_id::text[], @bad_reason::text[], @bad_event::text[], @bad_version::text[]) as u(id, reason, event, version)),
 	bad as materialized (select u.*, coalesce(free.status, seen.status) as status, free.status is not null as free
 		from bad_listed as u
-		left join lateral (select e.status as status from "public"."events" e where e."id"::text = u.id and e.status = 'pending' for no key update of e skip locked) as free on true
-		left join lateral (select * from (select e.status as status from "public"."events" e where e."id"::text = u.id offset 0) as unlocked where free.status is null offset 0) as seen on true),
+		left join lateral (select case when (e.status = 'failed' and (pg_catalog.split_part(coalesce(e.failed_reasons[cardinality(failed_reasons)], ''), ':', 1) = 'behind a parked event') is true) is true then 'pending' else e.status end as status from "public"."events" e where e."id"::text = u.id and case when (e.status = 'failed' and (pg_catalog.split_part(coalesce(e.failed_reasons[cardinality(failed_reasons)], ''), ':', 1) = 'behind a parked event') is true) is true then 'pending' else e.status end = 'pending' for no key update of e skip locked) as free on true
+		left join lateral (select * from (select case when (e.status = 'failed' and (pg_catalog.split_part(coalesce(e.failed_reasons[cardinality(failed_reasons)], ''), ':', 1) = 'behind a parked event') is true) is true then 'pending' else e.status end as status from "public"."events" e where e."id"::text = u.id offset 0) as unlocked where free.status is null offset 0) as seen on true),
 	bad_written as (update "public"."events" e set "status" = 'failed', "failed_at" = now(), "failed_attempts" = e.failed_attempts + 1, "failed_reasons" = array_append(e.failed_reasons, (select jsonb_object(@bad_id::text[], @bad_reason::text[])) ->> (e."id"::text))
 			where e."id"::text = any (array(select id from bad where free)) returning e."id"::text as id, e.status = 'failed' as done),
 	bad_locked as (insert into "public"."outbox_relay_leftovers" as l (slot, id, outcome, reason, event)

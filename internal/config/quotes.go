@@ -76,5 +76,5 @@ func ListQuotedSecrets() (names []string) {
 // findQuotedSource returns the original OUTBOX_SOURCE if RemoveQuotes has changed it, and the original is a valid source, too.
 func (e *environment) findQuotedSource() string {
 	source, _ := parseSource(givenWithQuotes[e.Source.name])
-	return string(source)
+	return source
 }

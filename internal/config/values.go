@@ -16,8 +16,9 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/internal/event"
-	"outbox-relay/sink/message"
+	"outbox-relay/internal/relay/endpoints"
 )
 
 // oneOf returns a parser that takes one of these values, in any case, and returns it as it is written here.
@@ -194,20 +195,17 @@ func checkHTTPToken(token string) error {
 	return nil
 }
 
-// Source is the template of the CloudEvents attribute source, with {database}, {slot}, {schema} and {table} to be filled in.
-type Source string
-
 // parseSource checks the template with its placeholders filled in. A brace that is left then belongs to an
 // unknown placeholder.
-func parseSource(s string) (Source, error) {
-	expanded := message.SourceOf(event.TableName{Schema: "schema", Table: "table"}, Source(s).Expand("database", "slot"))
+func parseSource(s string) (string, error) {
+	expanded := endpoints.Source{Template: s, Table: &event.TableName{Schema: "schema", Table: "table"}}.Expand(provenance.NewSourceNames("database", "slot"))
 	if strings.ContainsAny(expanded, "{}") {
 		return "", fmt.Errorf("is %q: its placeholders are {database}, {slot}, {schema} and {table}", s)
 	}
 	if _, err := url.Parse(expanded); err != nil || !isURIText(expanded) {
 		return "", fmt.Errorf("is %q: a CloudEvents source is a URI or a path, with other characters as %%XX", s)
 	}
-	return Source(s), nil
+	return s, nil
 }
 
 // isURIText reports whether s is printable ASCII without white space and without the characters that a URI
@@ -216,13 +214,4 @@ func isURIText(s string) bool {
 	return !strings.ContainsFunc(s, func(r rune) bool {
 		return r <= ' ' || r >= 0x7f || strings.ContainsRune("\"<>\\^`|", r)
 	})
-}
-
-// Expand fills in the placeholders of what all tables share. A name is escaped as one segment of a path, so that a slash in it adds
-// none.
-func (s Source) Expand(database, slot string) string {
-	return strings.NewReplacer(
-		"{database}", url.PathEscape(database),
-		"{slot}", url.PathEscape(slot),
-	).Replace(string(s))
 }

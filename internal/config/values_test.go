@@ -7,9 +7,11 @@ import (
 	"testing"
 	"time"
 
+	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/relay/endpoints"
 )
 
 func TestTable(t *testing.T) {
@@ -188,6 +190,6 @@ func TestStreamName(t *testing.T) {
 
 func TestSourceExpand(t *testing.T) {
 	t.Parallel()
-	equal(t, "plain", Source("/{database}/{slot}").Expand("shop", "outbox_relay"), "/shop/outbox_relay")
-	equal(t, "escaped", Source("urn:{database}").Expand("a b/{slot}", "s"), "urn:a%20b%2F%7Bslot%7D")
+	equal(t, "plain", endpoints.Source{Template: "/{database}/{slot}"}.Expand(provenance.NewSourceNames("shop", "outbox_relay")), "/shop/outbox_relay")
+	equal(t, "escaped", endpoints.Source{Template: "urn:{database}"}.Expand(provenance.NewSourceNames("a b/{slot}", "s")), "urn:a%20b%2F%7Bslot%7D")
 }

@@ -44,6 +44,9 @@ type Replay struct {
 // replayRows is how many rows one request names. A relay takes no more.
 const replayRows = 1000
 
+// sortedRows is how many ids a replay reads at once if each reading sorts the table.
+const sortedRows = 500 * replayRows
+
 // runName matches names that can be a part of a header and of a message's id, and need no quotes in a
 // shell.
 var runName = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
@@ -117,6 +120,9 @@ func (a Admin) Replay(ctx context.Context, r Replay) error {
 		if r.AfterOrder, err = a.readOrder(ctx, conn, r.After); err != nil {
 			return err
 		}
+		if r.NeedsSort, err = a.needsSort(ctx, conn); err != nil {
+			return err
+		}
 		total, err := a.tellChosen(ctx, conn, r)
 		if err != nil {
 			return err
@@ -134,6 +140,16 @@ func (a Admin) Replay(ctx context.Context, r Replay) error {
 		}
 		return (&replaying{Admin: a, Replay: r, conn: conn, total: total, began: time.Now()}).run(ctx)
 	})
+}
+
+// needsSort returns the value for Selection.NeedsSort.
+func (a Admin) needsSort(ctx context.Context, conn *pgx.Conn) (bool, error) {
+	var hasIndex bool
+	err := a.retryLocked(ctx, func() (err error) {
+		hasIndex, err = a.Table.HasIndexInRowOrder(ctx, conn)
+		return err
+	})
+	return !hasIndex, err
 }
 
 // tellChosen prints how many rows of each type are chosen, and the first and the last id. It returns how
@@ -245,10 +261,14 @@ func (r *replaying) run(ctx context.Context) error {
 
 // ask sends one request after the other, and waits while more than one is open.
 func (r *replaying) ask(ctx context.Context) error {
+	limit := replayRows
+	if r.NeedsSort {
+		limit = sortedRows
+	}
 	for {
 		var ids []string
 		err := r.retryLocked(ctx, func() (err error) {
-			ids, err = r.Table.NextChosen(ctx, r.conn, r.Selection, replayRows)
+			ids, err = r.Table.NextChosen(ctx, r.conn, r.Selection, limit)
 			return err
 		})
 		if err != nil || len(ids) == 0 {
@@ -258,8 +278,10 @@ func (r *replaying) ask(ctx context.Context) error {
 		if r.AfterOrder, err = r.readOrder(ctx, r.conn, ids[len(ids)-1]); err != nil {
 			return err
 		}
-		if err := r.request(ctx, r.Table, ids); err != nil {
-			return err
+		for some := range slices.Chunk(ids, replayRows) {
+			if err := r.request(ctx, r.Table, some); err != nil {
+				return err
+			}
 		}
 	}
 }

@@ -23,6 +23,8 @@ type Selection struct {
 	IDs           []string // only these
 	After         string   // only ids behind it, in the order of the rows
 	AfterOrder    string   // the value of the order column in the row of After, if the table has that column
+	// NeedsSort says that the id's index doesn't have the order of the rows: see Table.HasIndexInRowOrder.
+	NeedsSort bool
 }
 
 // where returns the selection as a condition on the rows e, with its arguments.
@@ -61,7 +63,7 @@ func (s Selection) whereEvenIfNotDue(t Table) (condition string, args pgx.NamedA
 		add(column+" >= "+value, "after_order", s.AfterOrder) // for the index
 		add("("+column+", "+t.order()+") > ("+value+", "+t.ordered("@after")+")", "after", s.After)
 	default:
-		add(t.order()+" > "+t.ordered("@after"), "after", s.After)
+		add(s.orderByID(t)+" > "+t.ordered("@after"), "after", s.After)
 	}
 	return strings.Join(parts, " and "), args
 }
@@ -69,10 +71,18 @@ func (s Selection) whereEvenIfNotDue(t Table) (condition string, args pgx.NamedA
 // ChosenCondition returns the condition for the chosen rows e, with its arguments.
 func (t Table) ChosenCondition(s Selection) (string, pgx.NamedArgs) { return s.where(t) }
 
-// replayOrder returns the list for ORDER BY, with a direction after each item.
-func (t Table) replayOrder(direction string) string {
+// orderByID returns the id in the form that sorts the chosen rows.
+func (s Selection) orderByID(t Table) string {
+	if s.NeedsSort {
+		return t.InRowOrder(t.order())
+	}
+	return t.order()
+}
+
+// listOrder returns the list for ORDER BY, with a direction after each item.
+func (s Selection) listOrder(t Table, direction string) string {
 	if t.Columns.Order == "" {
-		return t.order() + direction
+		return s.orderByID(t) + direction
 	}
 	return "e." + t.Column("order") + direction + ", " + t.order() + direction
 }
@@ -105,7 +115,7 @@ func (t Table) CountNotDue(ctx context.Context, conn *pgx.Conn, s Selection) (in
 func (t Table) Bounds(ctx context.Context, conn *pgx.Conn, s Selection) (first, last string, err error) {
 	where, args := s.where(t)
 	bound := func(direction string) string {
-		return `coalesce((select ` + t.ID("e") + ` from ` + t.String() + ` e where ` + where + ` order by ` + t.replayOrder(direction) + ` limit 1), '')`
+		return `coalesce((select ` + t.ID("e") + ` from ` + t.String() + ` e where ` + where + ` order by ` + s.listOrder(t, direction) + ` limit 1), '')`
 	}
 	if err := conn.QueryRow(ctx, `select `+bound("")+`, `+bound(" desc"), args).Scan(&first, &last); err != nil {
 		return "", "", fmt.Errorf("read ids of %s: %w", t, err)
@@ -118,7 +128,7 @@ func (t Table) Bounds(ctx context.Context, conn *pgx.Conn, s Selection) (first, 
 func (t Table) NextChosen(ctx context.Context, conn *pgx.Conn, s Selection, limit int) ([]string, error) {
 	where, args := s.where(t)
 	args["limit"] = limit
-	rows, _ := conn.Query(ctx, `select `+t.ID("e")+` from `+t.String()+` e where `+where+` order by `+t.replayOrder("")+` limit @limit`, args)
+	rows, _ := conn.Query(ctx, `select `+t.ID("e")+` from `+t.String()+` e where `+where+` order by `+s.listOrder(t, "")+` limit @limit`, args)
 	ids, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	return ids, fault.Wrap(err, "read ids of %s", t)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/postgres"
 )
 
@@ -104,6 +105,55 @@ func (b *Backlog) Next(ctx context.Context, limit int) ([]string, error) {
 		b.left = b.left[1:]
 	}
 	return nil, nil
+}
+
+// FindLastWriters returns the transaction that has written the backlog's last row of each table. It leaves out a table without such
+// rows, and one whose xmin the role may not read. Call it before Next, which then still returns all ids.
+func (b *Backlog) FindLastWriters(ctx context.Context) (writers []uint32, _ error) {
+	tables := b.left
+	defer func() {
+		b.left = tables
+		b.unread = nil
+	}()
+	lastIDs := map[uint32]string{}
+	for {
+		ids, err := b.Next(ctx, CensusNewest)
+		if err != nil {
+			return nil, err
+		}
+		if len(ids) == 0 {
+			break
+		}
+		table, id := b.table.Identify(ids[len(ids)-1])
+		lastIDs[table] = id
+	}
+	for _, table := range tables {
+		m := table.Mapping()
+		id, hasRows := lastIDs[table.Layout.OID]
+		if !hasRows || m.NoSystemColumns {
+			continue
+		}
+		found, err := b.readWriter(ctx, m, id)
+		if err != nil {
+			return nil, fmt.Errorf("read the backlog of %s: %w", table, err)
+		}
+		writers = append(writers, found...)
+	}
+	return writers, nil
+}
+
+// readWriter returns the xmin of a row, unless that is from before a wraparound. It keeps no lock.
+func (b *Backlog) readWriter(ctx context.Context, m mapping.Table, id string) ([]uint32, error) {
+	if _, err := b.conn.Exec(ctx, `savepoint writer`); err != nil {
+		return nil, err
+	}
+	writers, err := postgres.Value[[]uint32](ctx, b.conn, `select array(select e.xmin from `+m.Name+` e
+		where `+m.IsAmong("$1")+` and pg_catalog.age(e.xmin) >= 0) as last_writer`, m.Argument(id))
+	if err != nil {
+		return nil, err
+	}
+	_, err = b.conn.Exec(ctx, `rollback to savepoint writer; release savepoint writer`)
+	return writers, err
 }
 
 // nextWhenUnlocked is next, and waits for the locks if the relay has one table. The query takes them all before its first row.
@@ -204,7 +254,7 @@ func (b *Backlog) read(ctx context.Context, table Table) error {
 	if b.After != "" {
 		after := table.ordered("@after")
 		at := `coalesce((select min(` + m.Rank() + `) from ` + m.Name + ` e where ` + table.order() + ` = ` + after + `), '-infinity')`
-		behind, args["after"] = " and ("+m.Rank()+", "+table.order()+") > ("+at+", "+after+")", b.After
+		behind, args["after"] = " and ("+m.Rank()+", "+table.InRowOrder(table.order())+") > ("+at+", "+after+")", b.After
 	}
 	if m.Has("due_at") && !b.Scheduled {
 		behind += " and " + m.IsDueForBackfill()
@@ -217,7 +267,7 @@ func (b *Backlog) read(ctx context.Context, table Table) error {
 				union all select `+table.ownID("id")+`, null, null, null, true from `+table.Kept("outbox_relay_leftovers")+` where slot = @slot and waiting
 				union all select `+table.ownID("id")+`, null, null, asked, false from unnest(@retried::text[], @attempts::int[]) as r(id, asked)) as mentions
 			group by id having not bool_or(known) and min(attempts) <> coalesce(min(asked), -1)) as left_over
-		order by at, `+table.ordered("id"), args)
+		order by at, `+table.InRowOrder(table.ordered("id")), args)
 	return fault.Wrap(err, "read the backlog of %s", table)
 }
 

@@ -166,7 +166,7 @@ func (r *Relay) Run(ctx context.Context) error {
 		case r.isFatal(err):
 			r.phase.Store(&phase{Halted, err.Error()})
 			return err
-		case errors.Is(err, tableset.ErrChanged), errors.Is(err, errclass.ErrRefillDue), errors.Is(err, audit.ErrLost):
+		case errors.Is(err, tableset.ErrChanged), errors.Is(err, errclass.ErrRefillDue), errors.Is(err, errclass.ErrBackfillDue), errors.Is(err, audit.ErrLost):
 			// The session hasn't failed. The pause lets Postgres release the slot.
 			if attempt = 0; wait.For(ctx, retryDelay(err, 0)) != nil {
 				return nil

@@ -61,7 +61,8 @@ type session struct {
 	meter     *sharedMeter         // the supervisor's
 	slotStats *telemetry.SlotStats // the supervisor's
 	prober    walProber
-	jobs      []housekeeping.Job // all periodic work
+	probedAt  atomic.Pointer[time.Time] // when Postgres last answered a probe; nil: it hasn't yet
+	jobs      []housekeeping.Job        // all periodic work
 
 	limits window.Limits // of the events in flight, for Status
 	state  atomic.Value  // State: Backfilling, Streaming or Stopping
@@ -113,6 +114,7 @@ func (r *Relay) newSession(conns *endpoints.Conns, from startup.Point) *session 
 func (s *session) connectPipeline(from startup.Point) {
 	db, stream, config := s.conns.DB, s.conns.Stream, s.config.Sink(s.conns.System)
 	config.Message.Columns = db.Table.Columns
+	config.Message.Source = from.Source
 	s.limits = window.Limits{Messages: config.MaxInflight, Bytes: config.MaxBytes}
 	origin := sink.Origin{Stream: stream, Message: config.Message, Foreign: from.Checkpoint.Foreign, Others: from.Checkpoint.Others,
 		Newcomer: from.Newcomer, Trial: from.Trial, InTransit: from.Earlier, Shifted: from.Found.Shifted(), LookEvery: streamLookEvery}
@@ -148,8 +150,8 @@ func (s *session) connectPipeline(from startup.Point) {
 		},
 		Tables: db.Tables.Usable(), Signers: db.Tables.Signers(), Interim: db.Tables.Interim, Halt: s.config.Halt,
 		Checkpoint: from.Checkpoint, Batch: from.Batch, Backlog: backlog, Replacements: from.Replacements, OnlyRecords: from.OnlyRecords,
-		PostponesRefill: from.PostponesRefill,
-		Found:           from.Found, Unmatched: from.Unmatched, Earlier: from.Earlier, Stream: stream, HasRegularPublisher: from.HasRegularPublisher,
+		PostponesRefill: from.PostponesRefill, BackfillAfter: from.BackfillAfter,
+		Found: from.Found, Unmatched: from.Unmatched, Earlier: from.Earlier, Stream: stream, HasRegularPublisher: from.HasRegularPublisher,
 		RecordedBefore: from.RecordedBefore, TakesOver: from.TakesOver, Changes: from.Changes, DuplicateWindow: duplicateWindow,
 	})
 }
@@ -228,7 +230,19 @@ func (s *session) readSlot(ctx context.Context, stop context.CancelCauseFunc) er
 	if err := s.gate.Open(ctx); err != nil && ctx.Err() == nil {
 		return err
 	}
+	stopAnswering, err := s.conns.Client.AnswerCopies(startup.NameServer(s.conns.System), s.hasLivingDatabase)
+	if err != nil {
+		return err
+	}
+	defer stopAnswering()
 	return s.pipeline.Read(ctx, stop, s.wal)
+}
+
+// hasLivingDatabase reports whether Postgres has answered lately. The relay of a dead primary must not keep that of the new one
+// from starting. Safe for concurrent use.
+func (s *session) hasLivingDatabase() bool {
+	probed := s.probedAt.Load()
+	return probed != nil && time.Since(*probed) < 2*walProbePause
 }
 
 // place returns how far the pipeline has read. Only the goroutine of run may call it.

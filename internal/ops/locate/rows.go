@@ -122,8 +122,8 @@ func (f Rows) addAggregate(ctx context.Context, table outbox.Table, r *Result) e
 		r.Notes = append(r.Notes, fmt.Sprintf("Table %s has no index on %s, so at most %s were searched.", table, column, extent))
 	}
 	// In this mode, Postgres reads the argument as a value of the column's type. OFFSET 0 keeps the planner from walking all ids.
-	ids, err := postgres.Value[[]string](ctx, f.Conn, fmt.Sprintf(`select array(select %s from (select * from %s e where e.%s = $1 offset 0) e order by %s desc, e.%s desc limit %d)`,
-		m.ID(), source, column, m.Rank(), table.Column("id"), maxEvents), pgx.QueryExecModeExec, r.aggregateID)
+	ids, err := postgres.Value[[]string](ctx, f.Conn, fmt.Sprintf(`select array(select %s from (select * from %s e where e.%s = $1 offset 0) e order by %s desc, %s desc limit %d)`,
+		m.ID(), source, column, m.Rank(), table.InRowOrder("e."+table.Column("id")), maxEvents), pgx.QueryExecModeExec, r.aggregateID)
 	if err != nil && !outbox.Unprintable(err) { // otherwise the column can't have this value
 		return fmt.Errorf("read rows of %s: %w", table, err)
 	}

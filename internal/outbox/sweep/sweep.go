@@ -82,7 +82,7 @@ func (q Query) Find(send postgres.Send, limit int) ([]string, time.Duration, err
 	// OFFSET 0 keeps the planner from reading the whole table in the order of its ids. The ids come in the database's encoding, so
 	// that one which doesn't convert fails no statement.
 	ids, work, err := queryWithoutSorts(send, t, `select array(select pg_catalog.convert_to(id::text, pg_catalog.getdatabaseencoding())
-		from (select id from (`+selectDue(t, q.markers, columns, isFree, tail)+` offset 0) as pending order by due nulls first, at, id limit $2) as first)`, t.Slot, limit)
+		from (select id from (`+selectDue(t, q.markers, columns, isFree, tail)+` offset 0) as pending order by due nulls first, at, `+t.InRowOrder("id")+` limit $2) as first)`, t.Slot, limit)
 	if err != nil {
 		return nil, 0, fmt.Errorf("look for pending rows of %s: %w", t, err)
 	}

@@ -12,6 +12,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"outbox-relay/checkpoint/provenance"
+	"outbox-relay/internal/event"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
@@ -19,6 +21,7 @@ import (
 	"outbox-relay/internal/relay/errclass"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
+	"outbox-relay/sink/message"
 )
 
 // Config says where both servers are, and which outbox and stream the relay uses there.
@@ -43,6 +46,17 @@ type Source struct {
 	Template string
 	// Quoted is the value as it was given, if it had enclosing quotes that can also be part of a source. Otherwise it is empty.
 	Quoted string
+	// Table is the relay's only table. It is nil if there are several, since each message then has the source of its own.
+	Table *event.TableName
+}
+
+// Expand fills in the placeholders that all messages share.
+func (s Source) Expand(names provenance.SourceNames) string {
+	source := strings.NewReplacer("{database}", names.Database, "{slot}", names.Slot).Replace(s.Template)
+	if s.Table == nil {
+		return source
+	}
+	return message.SourceOf(*s.Table, source)
 }
 
 // connConfig returns how to connect to Postgres. It asks for the URL again each time, since a password can be

@@ -103,7 +103,7 @@ var sentinels = map[Class][]error{
 	},
 	Transient | EndsSession:                  {checkpoint.ErrSuperseded, checkpoint.ErrNotReplicated},
 	Transient | EndsSession | PlannedRestart: {ErrMissed},
-	Transient | PlannedRestart:               {tableset.ErrChanged, ErrRefillDue},
+	Transient | PlannedRestart:               {tableset.ErrChanged, ErrRefillDue, ErrBackfillDue},
 	Transient | PrimaryAway:                  {ErrRecovery},
 	Stopped:                                  {context.Canceled, replication.ErrStopped},
 	Environment:                              {ErrWALLevel},

@@ -113,7 +113,7 @@ func (p *publisher) trackAsParked(index uint64, e *event.Event, reason string, h
 		return
 	}
 	p.report.Metrics.CountParked(e)
-	p.report.Log.Warn(fault.ParkedLogMessage, "id", string(e.ID), "reason", reason, "position", e.Position.String())
+	p.report.Log.Warn("event parked: it can't be published as it is", "id", string(e.ID), "reason", reason, "position", e.Position.String())
 }
 
 // leavesToSweep reports whether the sweep can publish an event that the stream refuses: its row is pending again within

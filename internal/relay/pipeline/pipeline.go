@@ -81,6 +81,9 @@ type Config struct {
 	Batch record.TableBatch
 	// Backlog yields the ids of the rows to backfill. It is nil if there is no backfill, or if these ids are already stored in Postgres.
 	Backlog Backlog
+	// BackfillAfter, unless it is 0, makes the session end after the transaction with this commit LSN, and leave the backfill to the
+	// next one. The events up to there are older than the backfill's rows.
+	BackfillAfter pglogrepl.LSN
 	// Found and Unmatched are the result of comparing the slot with the stream at startup, from the checkpoint on. Found says
 	// which events the stream already contains. Unmatched holds the messages for which no event was found, by id.
 	Found     window.Found
@@ -146,7 +149,7 @@ func New(c Config) *Pipeline {
 		queue: &queue{publisher: p, follower: rows}, background: newBackgroundFlush(), refill: lost,
 		streaming: func() { c.OnStreaming(p.position) }, ignored: ignoredTables{}, done: c.Checkpoint.Position, batch: c.Batch,
 		secrets: secrets{tables: c.Signers, proofs: map[uint32]event.Proof{}},
-		first:   firstWork{due: hasFirstWork, backfill: backfill, interim: c.Interim},
+		first:   firstWork{due: hasFirstWork, backfill: backfill, interim: c.Interim, backfillAfter: c.BackfillAfter},
 		fromTable: &tableRows{publisher: p, follower: rows, journal: c.Journal, rows: c.Rows, list: c.BacklogList, report: c.Report, terminal: c.Terminal,
 			backlog: c.Backlog, number: uint64(c.Checkpoint.Backfilled)},
 	}}

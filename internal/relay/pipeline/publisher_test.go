@@ -64,6 +64,7 @@ func TestSkippedEventTakesOneRound(t *testing.T) {
 	tracker := checkpoint.NewTracker(100, 0, 0)
 	p := &publisher{ctx: ctx, tracker: tracker, journal: eagerJournal{t: t, tracker: tracker}, trace: noTracer{}, found: foundEvents{overtaken: -1},
 		report: telemetry.NewReporter(log, telemetry.NewMetrics(prometheus.NewRegistry()))}
+	p.holds = newHolds(p, Config{})
 	chain := client.NewChain(sink.Origin{Stream: stream, Message: config.Message, LookEvery: time.Hour}, p, blindInspector{})
 	p.sender = chain
 	ended := make(chan error)

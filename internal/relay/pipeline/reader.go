@@ -17,6 +17,7 @@ import (
 	"outbox-relay/internal/event/rowversion"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/relay/decoding"
+	"outbox-relay/internal/relay/errclass"
 	"outbox-relay/internal/relay/telemetry"
 )
 
@@ -77,6 +78,8 @@ type firstWork struct {
 	due      bool // there is such work, and it has not begun
 	backfill bool // a backfill is part of it, besides the rest of a batch
 	interim  bool // the session ends after the rest of the batch: see tableset.Set
+	// backfillAfter is Config.BackfillAfter.
+	backfillAfter pglogrepl.LSN
 }
 
 // Data implements replication.Handler.
@@ -114,6 +117,7 @@ func (r *reader) handleDecoded(kind decoder.Kind, err error) error {
 			r.sweeps.noteMark()
 			r.publisher.holds.askForSearch()
 		}
+		return r.stopIfBackfillDue()
 	case kind == decoder.Other:
 		return r.handleUnknownTable(r.decoder.Other())
 	}
@@ -136,7 +140,7 @@ func (r *reader) Keepalive(walEnd pglogrepl.LSN, urgent bool) error {
 	if urgent {
 		r.journal.Hurry()
 	}
-	return nil
+	return r.stopIfBackfillDue()
 }
 
 // markReadUpTo says that every event up to lsn has been read.
@@ -235,6 +239,9 @@ func (r *reader) publishFirstWork() error {
 	if r.first.interim {
 		return tableset.ErrChanged
 	}
+	if r.first.backfillAfter != 0 {
+		return r.stopIfBackfillDue()
+	}
 	if r.first.backfill {
 		if err := r.fromTable.publishBacklog(); err != nil {
 			return fmt.Errorf("backfill: %w", err)
@@ -242,6 +249,20 @@ func (r *reader) publishFirstWork() error {
 	}
 	r.streaming()
 	return nil
+}
+
+// stopIfBackfillDue ends a session with Config.BackfillAfter, once it has read that transaction and recorded its events.
+func (r *reader) stopIfBackfillDue() error {
+	after := r.first.backfillAfter
+	if after == 0 || r.first.due || pglogrepl.LSN(r.received.Load()) <= after {
+		return nil
+	}
+	if err := r.flushQueue(); err != nil {
+		return err
+	}
+	r.beginPassingOn()
+	defer r.endPassingOn()
+	return cmp.Or(r.publisher.drain(), errclass.ErrBackfillDue)
 }
 
 // handleRequest publishes the rows that a request asks for. In the order of commits it counts as one event:

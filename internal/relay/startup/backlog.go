@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 
+	"github.com/jackc/pglogrepl"
+
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/recovery"
@@ -94,37 +96,64 @@ func planBacklog(ctx context.Context, e *endpoints.Conns, a acquisition, created
 	return decideBacklog(facts), nil
 }
 
-// beginBackfill carries out the plan. It returns the rows that the session must list, or nil if it has none to list.
+// firstRows is the result of beginBackfill. At most one of its fields is set.
+type firstRows struct {
+	// rows are those that the session must list.
+	rows *outbox.Backlog
+	// after is the commit LSN of the slot's last event that must be published before any row is listed.
+	after pglogrepl.LSN
+}
+
+// beginBackfill carries out the plan.
 //
 // A new slot comes with a snapshot that separates the backlog from the slot's events. Without that, the table is read now, and a
 // lookahead finds out which of the pending rows the slot delivers by itself.
-func beginBackfill(ctx context.Context, e *endpoints.Conns, a acquisition, created createdSlot, plan backlogPlan) (backlog *outbox.Backlog, err error) {
+func beginBackfill(ctx context.Context, e *endpoints.Conns, a acquisition, created createdSlot, plan backlogPlan) (first firstRows, err error) {
 	if plan.source != slotSnapshot {
 		created.backlog.Close()
 	}
 	switch plan.source {
 	case noBacklog, storedList:
-		return nil, nil
+		return first, nil
 	case slotSnapshot:
-		backlog = created.backlog
+		first.rows = created.backlog
 	case newSnapshot:
-		if backlog, err = openBacklog(ctx, e); err != nil {
-			return nil, err
-		}
-		if plan.only != nil {
-			backlog.LimitTo(plan.only)
-		}
-		err = leaveToSlot(ctx, e, a, backlog)
+		first, err = findMissedRows(ctx, e, a, plan.only)
 	}
 	if err == nil {
 		// An older list lacks the rows that were skipped since. It must go before the session accepts the publication.
 		err = e.DB.Store.BeginBacklog(ctx)
 	}
 	if err != nil {
-		backlog.Close()
-		return nil, err
+		first.rows.Close()
+		return firstRows{}, err
 	}
-	return backlog, nil
+	return first, nil
+}
+
+// findMissedRows opens the backlog in a new snapshot, unless the slot has older events. only is as in backlogPlan.
+func findMissedRows(ctx context.Context, e *endpoints.Conns, a acquisition, only []uint32) (first firstRows, err error) {
+	if first.rows, err = openBacklog(ctx, e); err != nil {
+		return first, err
+	}
+	if only != nil {
+		first.rows.LimitTo(only)
+	}
+	transactions, err := leaveToSlot(ctx, e, a, first.rows)
+	past := a.slot.past
+	// The rows of a table that has joined are older than all its events. And a backfill yields only once, so that it can't starve.
+	hasYielded := past.backfillAfter != 0 && past.backfillAfter <= a.checkpoint.Position.Commit
+	past.backfillAfter = 0
+	if err != nil || only != nil || hasYielded {
+		return first, err
+	}
+	past.backfillAfter, err = findOlderEvents(ctx, first.rows, transactions)
+	if err != nil || past.backfillAfter == 0 {
+		return first, err
+	}
+	first.rows.Close()
+	e.Report.Log.Info("publishing the slot's older events before the rows that it has missed", "lsn", past.backfillAfter.String())
+	return firstRows{after: past.backfillAfter}, nil
 }
 
 // openBacklog opens a connection that will read the backlog. It needs its own, since it holds a snapshot
@@ -142,24 +171,25 @@ func openBacklog(ctx context.Context, e *endpoints.Conns) (*outbox.Backlog, erro
 	return backlog, err
 }
 
-// leaveToSlot takes the snapshot of a backlog, and excludes the rows that the slot or an unfinished batch delivers.
-func leaveToSlot(ctx context.Context, e *endpoints.Conns, a acquisition, backlog *outbox.Backlog) error {
+// leaveToSlot takes the snapshot of a backlog, and excludes the rows that the slot or an unfinished batch delivers. It returns the
+// slot's transactions that have events.
+func leaveToSlot(ctx context.Context, e *endpoints.Conns, a acquisition, backlog *outbox.Backlog) ([]slotTransaction, error) {
 	// The snapshot comes first and the end of WAL second, so the lookahead covers everything that
 	// the snapshot sees.
 	if _, err := backlog.Snapshot(ctx); err != nil { // taken now: the end of WAL is past all that it sees
-		return err
+		return nil, err
 	}
 	now, err := e.DB.Table.State(ctx, e.DB.SQL)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	leaveToBatch(backlog, a.batch, e.DB.Table.Mode)
 	rows := &slotRows{after: a.checkpoint.Position, known: backlog.Known, retried: backlog.Retried}
 	if err := a.slot.readAhead(ctx, a.checkpoint, &lookahead{end: now.WALEnd, visit: rows.addRow}); err != nil {
-		return err
+		return nil, err
 	}
 	e.Report.Log.Info("checked which rows the slot will deliver", "rows", len(rows.known)+len(rows.retried), "lsn", now.WALEnd.String())
-	return nil
+	return rows.transactions, nil
 }
 
 // leaveToBatch excludes from the backlog the rows of a batch that was announced and is still to be

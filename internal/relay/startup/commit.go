@@ -23,6 +23,10 @@ func commit(ctx context.Context, e *endpoints.Conns, p preparation, a acquisitio
 	if err := recordGaps(ctx, e, a.slot.latest); err != nil {
 		return Point{}, err
 	}
+	source, err := recordSource(ctx, e)
+	if err != nil {
+		return Point{}, err
+	}
 	if err := recordFacts(ctx, e); err != nil {
 		return Point{}, err
 	}
@@ -32,7 +36,7 @@ func commit(ctx context.Context, e *endpoints.Conns, p preparation, a acquisitio
 	}
 	cp, err := recordSessionStart(ctx, e, a, m.checkpoint)
 	if err != nil {
-		backlog.Close()
+		backlog.rows.Close()
 		return Point{}, err
 	}
 	return Point{
@@ -57,8 +61,10 @@ func commit(ctx context.Context, e *endpoints.Conns, p preparation, a acquisitio
 		PostponesRefill:     m.postponesRefill,
 		InspectionTime:      p.inspections.spent,
 		Checkpoint:          cp,
+		Source:              source,
+		BackfillAfter:       backlog.after,
 		Changes:             changes,
-		Backlog:             backlog,
+		Backlog:             backlog.rows,
 	}, nil
 }
 

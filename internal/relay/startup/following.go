@@ -57,7 +57,7 @@ func checkUndeliveredRows(ctx context.Context, e *endpoints.Conns, a acquisition
 	}
 	defer backlog.Close()
 	backlog.Scheduled = true
-	if err := leaveToSlot(ctx, e, a, backlog); err != nil {
+	if _, err := leaveToSlot(ctx, e, a, backlog); err != nil {
 		return false, err
 	}
 	rows := 0

@@ -194,13 +194,23 @@ type slotRows struct {
 	after   event.Position  // the checkpoint's position: what commits up to it is skipped when the slot delivers it
 	known   map[string]bool // ids of pending rows whose insert comes out of the slot
 	retried map[string]int  // ids of rows that a retry asks for, and the attempt that it asks for
+	// transactions lists those that have events, in commit order.
+	transactions []slotTransaction
 }
 
 func (s *slotRows) addRow(kind decoder.Kind, d *decoder.Decoder) error {
+	e := &d.Event
+	if e.Position.Compare(s.after) <= 0 {
+		return nil
+	}
+	transaction := slotTransaction{xid: e.XID, commit: e.Position.Commit}
+	isNew := len(s.transactions) == 0 || s.transactions[len(s.transactions)-1] != transaction
+	if kind == decoder.Insert && decoding.IsEvent(e) && isNew {
+		s.transactions = append(s.transactions, transaction)
+	}
 	switch {
-	case d.Event.Position.Compare(s.after) <= 0:
-	case kind == decoder.Insert && decoding.IsPending(&d.Event) && !d.Event.Emitted:
-		s.known[string(d.Event.ID)] = true
+	case kind == decoder.Insert && decoding.IsPending(e) && !e.Emitted:
+		s.known[string(e.ID)] = true
 	case kind == decoder.Request && d.Request.Run == "":
 		for i, id := range d.Request.IDs {
 			s.retried[id] = d.Request.Attempts[i]

@@ -42,6 +42,8 @@ type Past struct {
 	// tableSecrets holds the last session's secrets, by table OID. They verify the signatures of logical WAL messages, such as
 	// retry requests.
 	tableSecrets map[uint32]event.Proof
+	// backfillAfter is the last session's Point.BackfillAfter.
+	backfillAfter pglogrepl.LSN
 	// Unclean is true if the previous process didn't stop cleanly.
 	Unclean atomic.Bool
 }

@@ -36,6 +36,9 @@ func prepare(ctx context.Context, e *endpoints.Conns, past *Past, backfillAll bo
 	if e.Stream, err = e.OpenStream(ctx, facts.Checkpoint); err != nil {
 		return preparation{}, err
 	}
+	if err := checkOriginalStopped(ctx, e, past, facts); err != nil {
+		return preparation{}, err
+	}
 	p := preparation{arrivals: arrivals{after: e.Stream.Last, latest: time.Now()}, reusedIDs: reusedIDLog{}, inspections: &inspectionTimer{}}
 	if facts.Checkpoint == nil {
 		if err := checkFirstRun(ctx, e, backfillAll); err != nil {

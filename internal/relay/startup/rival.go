@@ -107,9 +107,7 @@ func awaitSilentOriginal(ctx context.Context, e *endpoints.Conns, l lineage, see
 		case err != nil:
 			return err
 		case twin != nil && allLanded:
-			return &fault.Error{What: fmt.Sprintf("another copy of this database still publishes to stream %s (message %d): this one is a clone, or the old primary is still running", e.Stream.Name, twin.Sequence),
-				Remedy: "after a failover, stop the old primary and start the relay again; on a clone, " + fault.RemoveRelay +
-					", and use another NATS server or set " + e.Config.Sink(e.System).Stream.Own}
+			return refuseCopy(e, fmt.Sprintf("another copy of this database still publishes to stream %s (message %d)", e.Stream.Name, twin.Sequence))
 		case asked.Sub(seen.latest) >= originalSilence:
 			return nil
 		}

@@ -50,6 +50,10 @@ type Point struct {
 	MayReuseSequences bool
 	Facts             provenance.Facts
 	FirstReading      sink.MissingSequences
+	// Source is the CloudEvents source of the messages. With several tables, it still has their placeholders.
+	Source string
+	// BackfillAfter is documented in pipeline.Config.
+	BackfillAfter pglogrepl.LSN
 	// InspectionTime is how long the start has waited for inspections of the stream.
 	InspectionTime time.Duration
 	// The rows that the slot doesn't deliver, if they are still to be listed; nil: the list exists, or there

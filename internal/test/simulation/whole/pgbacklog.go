@@ -25,6 +25,7 @@ type part struct {
 
 // tableStatements are those about rows that are published from the table.
 var tableStatements = []model{
+	{" as last_writer", (*statementCall).readWriter},
 	{"as left_over", (*statementCall).readBacklog},
 	{`older as (delete from "public"."outbox_relay_backlog"`, change(func(s *statementCall, _ *record.Checkpoint) {
 		s.tables.parts, s.tables.listed = nil, false
@@ -69,6 +70,12 @@ func (s *statementCall) readBacklog() [][]any {
 		result = append(result, []any{id})
 	}
 	return result
+}
+
+// readWriter returns the transaction that has last written a row.
+func (s *statementCall) readWriter() [][]any {
+	r := s.w.postgres.row(tables[s.table()].ids + texts(s.value(0))[0])
+	return [][]any{{[]uint32{r.xmin}}}
 }
 
 // left returns how many rows of the list are still to be announced.

@@ -22,6 +22,7 @@ import (
 var statements = slices.Concat(holdStatements, rowStatements, commitStatements, tableStatements, recentStatements, []model{
 	{"select facts, ", (*statementCall).readFacts},
 	{" as lost from ", none},
+	{" as earlier_source ", none},
 	{"select id from landed", none}, // No history parks an event whose copy can still arrive.
 	{"pg_try_advisory_lock_shared", none},
 	{"select distinct on (l.virtualtransaction)", none}, // The model has no sessions that could be named as holders of a lock.

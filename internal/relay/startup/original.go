@@ -1,0 +1,73 @@
+package startup
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"time"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres/pgtime"
+	"outbox-relay/internal/recovery"
+	"outbox-relay/internal/relay/endpoints"
+	"outbox-relay/replication"
+)
+
+// originalGrace is how long the relay of the original may keep answering. After a failover, it stops within that time.
+const originalGrace = 30 * time.Second
+
+// NameServer returns a name that all relays of one running Postgres server agree on, and that no copy of that server has.
+func NameServer(system replication.System) string {
+	sum := sha256.Sum256([]byte(system.Started))
+	return hex.EncodeToString(sum[:8])
+}
+
+// mayBeUnusedCopy reports whether the database may be a copy on which no relay has published yet.
+func mayBeUnusedCopy(f recovery.Facts, system replication.System) bool {
+	cp := f.Checkpoint
+	if cp == nil || f.Slot == nil || cp.Phase == record.Creating || cp.Timeline != system.Timeline {
+		return true
+	}
+	started, err := pgtime.Parse(system.Started)
+	return err != nil || !cp.UpdatedAt.After(started)
+}
+
+// checkOriginalStopped refuses to start on a copy of a database whose own relay is running. Unlike awaitSilentOriginal, it also
+// finds a relay that has nothing to publish. It must come before the first write, which would make the copy look used.
+func checkOriginalStopped(ctx context.Context, e *endpoints.Conns, past *Past, f recovery.Facts) error {
+	hasNeverPublished := f.Checkpoint == nil && e.Stream.Last == 0
+	if past.Streamed || hasNeverPublished || !mayBeUnusedCopy(f, e.System) {
+		return nil
+	}
+	server := NameServer(e.System)
+	isRunning, err := e.Client.FindOriginal(ctx, server)
+	if err != nil && ctx.Err() == nil && usesAnyStream(e) { // That mode needs no access to JetStream's API.
+		e.Report.Log.Info("continuing without asking whether a relay reads from another copy of this database", "error", err)
+		return nil
+	}
+	if !isRunning {
+		return err
+	}
+	e.Report.Log.Warn("a relay of this outbox is reading from another Postgres server: waiting for it to stop", "duration", originalGrace,
+		"remedy", "after a failover, stop the old primary; on a clone, stop this relay")
+	defer reportPause(e, "a relay of this outbox is reading from another Postgres server", originalGrace)()
+	began := time.Now()
+	return wait.Until(ctx, time.Second, func() (bool, error) {
+		isRunning, err := e.Client.FindOriginal(ctx, server)
+		if isRunning && time.Since(began) > originalGrace {
+			return false, refuseCopy(e, "another copy of this database still publishes, since its relay answers through NATS")
+		}
+		return !isRunning, err
+	})
+}
+
+// refuseCopy returns the error for a database whose original is still in use. evidence says how that is known.
+func refuseCopy(e *endpoints.Conns, evidence string) error {
+	remedy := "after a failover, stop the old primary and start the relay again; on a clone, " + fault.RemoveRelay + ", and use another NATS server"
+	if !usesAnyStream(e) {
+		remedy += " or set " + e.Config.Sink(e.System).Stream.Own
+	}
+	return &fault.Error{What: evidence + ": this one is a clone, or the old primary is still running", Remedy: remedy}
+}
