@@ -284,7 +284,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The relay {{ $labels.instance }} has parked events
-          description: They can't be stored as they are, and their rows read failed, with the reason.
+          description: They can't be stored as they are, and their aggregates' later events wait behind them. outbox-relay status has the reasons, and counts both.
           runbook_url: docs/incidents.md#outboxrelayeventsparked
 
       - alert: OutboxRelayResyncsFrequent

@@ -1,6 +1,7 @@
 package ops_test
 
 import (
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -34,9 +35,6 @@ func TestPageFindsEventsAndConsumers(t *testing.T) {
 	if _, err := js.CreateConsumer(t.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "<img"}); err != nil {
 		t.Fatal(err)
 	}
-	if _, body := s.get("/api/show?aggregate_id=4%262"); strings.Contains(body, "private") || !strings.Contains(body, "sequence 1 of") {
-		t.Errorf("without the token: %s", body)
-	}
 
 	b := newBrowser(t)
 	b.size(320, 800)
@@ -51,12 +49,12 @@ func TestPageFindsEventsAndConsumers(t *testing.T) {
 	awaitText("search-note", "Not located.")
 	eval[any](b, `document.querySelector("#search-by").value = "aggregate_id"`)
 	b.press(kb.Enter)
-	awaitText("found", "<img: waiting behind")
-	b.press(kb.Tab + kb.Tab + kb.Enter)
 	b.await("the question for the token", `document.activeElement.id === "token"`)
+	awaitText("ask-error", "show --aggregate-id")
 	b.press("this-is-not-the-token" + kb.Enter)
 	awaitText("ask-error", "not the token")
 	b.press(token + kb.Enter)
+	awaitText("found", "<img: waiting behind")
 	awaitText("found", "<img>private")
 	awaitText("found", "note: private")
 	if !eval[bool](b, `!document.querySelector("img") && document.documentElement.scrollWidth <= 320`) {
@@ -116,5 +114,19 @@ func TestPageOpensOnLatestEvents(t *testing.T) {
 	b.says("latest", `^events\.private-1\.placed .*"<img>private"$`)
 	if !eval[bool](b, `!document.querySelector("img") && document.documentElement.scrollWidth <= 320`) {
 		t.Error("a row has become markup, or has widened the page")
+	}
+}
+
+func TestSearchByAggregateNeedsTheToken(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	e := newEnds(t)
+	e.exec(t, `insert into events (aggregate_type, aggregate_id, event_type, payload) values ('user', 'ann', 'diagnosed', '{}')`)
+	for want, s := range map[int]*served{http.StatusForbidden: serve(t, e.config()), http.StatusUnauthorized: serve(t, e.config(), withToken)} {
+		code, body := s.get("/api/show?aggregate_id=ann")
+		if code != want || strings.Contains(body, "diagnosed") || !strings.Contains(body, "show --aggregate-id") {
+			t.Errorf("got %d %s, want %d", code, body, want)
+		}
 	}
 }

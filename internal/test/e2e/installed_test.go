@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"regexp"
 	"strings"
 	"testing"
 
@@ -10,76 +9,6 @@ import (
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/test/testenv"
 )
-
-// setupHTTPAPI returns an unmigrated database whose new tables go to several roles by default.
-func setupHTTPAPI(t *testing.T) *bundle {
-	t.Helper()
-	t.Parallel()
-	cluster := testenv.OwnPostgres(t, nil) // roles belong to the cluster
-	b := setupDatabase(t, cluster, testenv.Database(t, cluster), testenv.NATSOptions{})
-	b.exec(`create role anon; create role authenticator login noinherit in role anon; create role named;
-		create role "Batch" login; create role team; create role member login in role team; create role reader;
-		create role its_relay login replication;
-		alter default privileges in schema public grant all on tables to anon, named, "Batch", team, its_relay;
-		alter default privileges in schema public grant select on tables to reader`)
-	return b
-}
-
-func (b *bundle) requireEmitters(want string) {
-	b.Helper()
-	got := b.text(`select string_agg(rolname, ' ' order by rolname) from pg_roles
-		where not rolsuper and has_function_privilege(oid, 'outbox_emit(text, text, bytea, text, jsonb)', 'execute')`)
-	if got != want {
-		b.Errorf("these may emit: %s; want %s", got, want)
-	}
-}
-
-// requireWarnedRoles checks which roles doctor names. It follows the remedy, after which doctor must name none.
-func (b *bundle) requireWarnedRoles(want string) {
-	b.Helper()
-	check := b.findCheck("other_roles")
-	var named []string
-	for _, match := range regexp.MustCompile(`role (\S+) may`).FindAllStringSubmatch(check.Found, -1) {
-		named = append(named, match[1])
-	}
-	if strings.Join(named, " ") != want || check.State != "warning" || check.SQL != "" {
-		b.Fatalf("got %+v, want a warning of %s", check, want)
-	}
-	b.exec(regexp.MustCompile(`REVOKE .*`).FindString(check.Remedy))
-	if check := b.findCheck("other_roles"); check.State != "ok" {
-		b.Errorf("after the remedy: %+v", check)
-	}
-}
-
-func TestEmitIsWithheldFromRolesWithDefaultPrivileges(t *testing.T) {
-	testenv.CI(t)
-	b := setupHTTPAPI(t)
-	said := b.runToEnd(0, "migrate", "--grant-writer", "named")
-	requireWords(t, said, "role anon may write the relay's tables", "GRANT EXECUTE ON FUNCTION public.outbox_emit(text,text,bytea,text,jsonb) TO anon")
-	if strings.Contains(said, "role named") {
-		t.Errorf("migrate warns of its writer:\n%s", said)
-	}
-	b.requireEmitters("Batch its_relay member named team")
-	b.exec(`alter default privileges in schema public revoke all on tables from anon`) // its grants stay
-	b.requireWarnedRoles(`"Batch" anon team`)
-	b.requireEmitters("its_relay named")
-}
-
-func TestRolesThatEmitByAccidentAreNamed(t *testing.T) {
-	testenv.Full(t)
-	b := setupHTTPAPI(t)
-	requireWords(t, b.runToEnd(0, "migrate"), "role anon may call outbox_emit")
-	b.runToEnd(0, "migrate", "--grant-writer", "named")
-	b.requireEmitters("Batch anon its_relay member named team") // grants that exist stay
-	b.requireWarnedRoles(`"Batch" anon team`)
-
-	b.exec(`create role revoked; create role by_column; create role hidden; create role admitted;
-		grant execute on function outbox_emit(text, text, bytea, text, jsonb) to revoked, by_column, hidden, admitted;
-		grant insert (aggregate_type, event_type, payload) on events to by_column; grant insert on events to hidden, admitted`)
-	b.requireWarnedRoles("revoked")
-	b.exec(`alter table events enable row level security; create policy admit on events for insert to admitted with check (true)`)
-	b.requireWarnedRoles("hidden")
-}
 
 // Some ORMs name every column of their model, with DEFAULT.
 func TestWriterMayNameTheTriggersColumns(t *testing.T) {

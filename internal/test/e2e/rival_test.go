@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/pgserver"
 )
 
 // createUnownedStream creates the stream as a tool does that knows nothing of the relay's metadata.
@@ -118,5 +119,46 @@ func TestCloneStopsBesideItsOriginal(t *testing.T) {
 	rows := b.count(`select count(*) from events`)
 	if messages := len(b.messages()); rows != messages {
 		t.Errorf("production has %d rows and %d messages", rows, messages)
+	}
+}
+
+// The copy's relay publishes nothing while the original's runs, even if that has nothing to publish. It starts once that has stopped.
+func TestCloneStopsBesideAQuietOriginal(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	testenv.OneVariant(t, "own")
+	t.Parallel()
+	for _, mode := range []string{"own", "any"} {
+		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
+			b := setupFreshOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+			if mode == "any" {
+				b.useAnyStream(jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.>"}})
+			}
+			original := b.streaming()
+			ids := b.insert(1)
+			b.awaitNonePending()
+			clone := b.startCopy(b.takeSnapshot(""))
+			ids = append(ids, b.insert(1)...)
+			b.requireStream(ids)
+			cloned := clone.insert(1)
+
+			r := clone.start()
+			testenv.Eventually(t, "the clone's relay to stop", func() bool {
+				if b.last() > uint64(len(ids)) {
+					t.Fatal("the clone's event is published")
+				}
+				return !r.Running()
+			})
+			requireEnd(t, r, 1, "its relay answers through NATS")
+
+			r = clone.start()
+			r.WaitLog("waiting for it to stop")
+			b.must(b.cluster.Stop(t.Context(), pgserver.Immediate))
+			b.requireStream(append(ids, cloned...))
+			if !original.Running() {
+				t.Error("the original's relay has ended, so the test doesn't show that a relay without Postgres stays silent")
+			}
+		})
 	}
 }

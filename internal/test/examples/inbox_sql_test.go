@@ -251,3 +251,25 @@ func TestConsumerWithOnlyTheInboxSQL(t *testing.T) {
 	s.require(123, `select string_agg(payload::text, '' order by number)::int from archive`)
 	s.require(2, `select count(*) from dead_letters`)
 }
+
+// As on Supabase, default privileges give new tables to a role that no login role inherits.
+func TestInboxSQLGivesAPIRolesNothing(t *testing.T) {
+	testenv.CI(t)
+	t.Parallel()
+	l := &inboxLab{shop: setupWithoutOutbox(t)}
+	name := l.sql.Config().Database
+	anon := pgx.Identifier{name + "_anon"}.Sanitize()
+	service := pgx.Identifier{name + "_service"}.Sanitize()
+	both := anon + `, ` + service
+	l.exec(`create role ` + anon + `; create role ` + service + ` login;
+		alter default privileges grant all on tables to ` + both + `; alter default privileges grant all on sequences to ` + both)
+	defer func() { l.exec(`drop owned by ` + both + `; drop role ` + both) }()
+	const countOpen = `select count(distinct oid) from pg_class, aclexplode(relacl) where grantee::regrole::text = $1`
+	l.installInbox()
+	l.require(0, countOpen, anon)
+	l.require(3, countOpen+` and relkind = 'r'`, service)
+
+	l.exec(`grant all on inbox to ` + anon) // as an earlier release has left it
+	l.installInbox()
+	l.require(0, countOpen, anon)
+}

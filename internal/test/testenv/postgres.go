@@ -131,6 +131,14 @@ func EncodedDatabase(tb testing.TB, c *pgserver.Cluster, encoding string) string
 	return c.URL(name)
 }
 
+// LocalizedDatabase is Database whose text sorts as in a language, such as et. It needs a Postgres with ICU.
+func LocalizedDatabase(tb testing.TB, c *pgserver.Cluster, language string) string {
+	tb.Helper()
+	name := databaseName(tb.Name(), databases.Add(1))
+	createDatabase(tb, c, name, "TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE '"+language+"'")
+	return c.URL(name)
+}
+
 // createDatabase creates a database that Cleanup drops.
 func createDatabase(tb testing.TB, c *pgserver.Cluster, name, options string) {
 	tb.Helper()
