@@ -64,9 +64,9 @@ func (s *Store) makeHoldArguments(entries []record.HoldEntry) pgx.NamedArgs {
 	return pgx.NamedArgs{"hold_outboxes": outboxes, "hold_ids": ids, "hold_aggregates": aggregates, "hold_commits": commits, "hold_ordinals": ordinals}
 }
 
-// ListAhead adds followers to their holds before the checkpoint reaches them. It leaves out those whose ids have an entry already,
+// AddFollowers adds followers to their holds before the checkpoint reaches them. It leaves out those whose ids have an entry already,
 // and returns the ids of the others.
-func (s *Store) ListAhead(ctx context.Context, followers []record.HoldEntry) (listed []string, _ error) {
+func (s *Store) AddFollowers(ctx context.Context, followers []record.HoldEntry) (listed []string, _ error) {
 	return s.changeHolds(ctx, appendToHolds+`do nothing returning outbox, id)`, "appended", followers)
 }
 
@@ -81,13 +81,13 @@ var removeFromHolds = `,
 				and h.commit_lsn between c.confirmed_lsn and pg_catalog.pg_current_wal_insert_lsn()) is not true))
 		returning outbox, id)`
 
-// changeHolds runs a statement on the entries, if this relay still owns the checkpoint. It returns the ids that the named
-// expression returns.
-func (s *Store) changeHolds(ctx context.Context, text, expression string, entries []record.HoldEntry) ([]string, error) {
+// changeHolds runs a statement on the entries, if this relay still owns the checkpoint. It returns the ids from the
+// statement's CTE of that name.
+func (s *Store) changeHolds(ctx context.Context, text, cteName string, entries []record.HoldEntry) ([]string, error) {
 	var outboxes []uint32
 	var ids []string
 	q := s.begin(stay+text, s.makeHoldArguments(entries))
-	q.results = `, array(select outbox::oid from ` + expression + `), array(select id from ` + expression + `)`
+	q.results = `, array(select outbox::oid from ` + cteName + `), array(select id from ` + cteName + `)`
 	q.dest = []any{&outboxes, &ids}
 	if err := q.runClaimed(ctx); err != nil {
 		return nil, err
@@ -255,7 +255,7 @@ func (s *Store) ReadHoldStates(ctx context.Context, ids []string) (map[string]re
 	rows, _ := s.conn.Query(ctx, s.sql(`select id, outcome from {leftovers} where slot = $1 and id = any ($2::text[]) and waiting`), s.table.Slot, ids)
 	var id, outcome string
 	_, err := pgx.ForEachRow(rows, []any{&id, &outcome}, func() error {
-		// A follower isn't published while its failure waits, since that failure would overwrite the mark later.
+		// While a follower's mark "failed" is in the leftovers, it isn't published: that mark would overwrite "published".
 		states[id] = min(states[id], record.Blocking)
 		if outcome == "published" {
 			states[id] = record.Finished

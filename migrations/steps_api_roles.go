@@ -11,7 +11,7 @@ func revokeFromAPIRoles(condition string) string {
         where (` + condition + `) and ` + postgres.IsAPIRole("acl.grantee", "c") + `
     loop
         execute format('revoke all on %s from %s cascade', granted.relation, granted.role);
-        raise warning 'role % gets none of its default privileges on what migrate has created, since no login role inherits it: '
+        raise warning 'revoked the default privileges of role % on what migrate has created: no login role inherits it, as with the roles of an HTTP API; '
             'if the application or the relay uses that role, name it with --grant-writer or --grant-relay', granted.role;
     end loop;
 end;

@@ -37,7 +37,7 @@ func (t Target) guardSteps() []step {
 	return steps
 }
 
-// updateGuardStep creates the trigger for updates. It names no column but status, so that it keeps no other from being altered.
+// updateGuardStep creates the trigger for updates. Its WHEN clause uses only status, so ALTER TABLE still works on the other columns.
 //
 // migrate may lack the relay's variables. So it creates no trigger if the table's last relay has followed or kept rows.
 func (t Target) updateGuardStep() step {

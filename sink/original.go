@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// originalQuestions is how often FindOriginal asks. In a cluster, the first answer can overtake the subscription to it.
+	// originalQuestions is how many times FindOriginal asks. In a cluster, the first answer is lost if our subscription hasn't
+	// reached every server yet.
 	originalQuestions = 2
 	// originalWait is how long each answer may take, after the question has reached our own connection.
 	originalWait = 300 * time.Millisecond

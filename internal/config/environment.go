@@ -76,7 +76,7 @@ type environment struct {
 	Subject               text `group:"Messages" main:"true" split_words:"true" default:"events.{aggregate_type}.{event_type}" desc:"subject; tokens after the first can be a column's value: {column}; {column>} alone is the column verbatim"`
 	Headers               text `split_words:"true" default:"cloudevents" desc:"headers of each message: cloudevents or minimal"`
 	MessageID             text `split_words:"true" default:"Nats-Msg-Id" desc:"header for the event's id: Nats-Msg-Id, or Outbox-Id, which JetStream doesn't check for duplicates"`
-	Source                text `split_words:"true" default:"/{database}/{slot}" desc:"the CloudEvents source; can contain {database} and {slot}, as at the first start, and {schema} and {table}"`
+	Source                text `split_words:"true" default:"/{database}/{slot}" desc:"the CloudEvents source; can contain {database}, {slot}, {schema} and {table}; the first two keep their values from the first start"`
 	AfterPublish          text `group:"Publishing" main:"true" split_words:"true" default:"mark" desc:"what happens to a row after publishing: mark (set its status to published), delete, or keep (leave it unchanged)"`
 	Follow                text `split_words:"true" default:"inserts" desc:"what an event is: inserts (a pending row as it was inserted), or rows (a row that is pending and due, as it was committed)"`
 	PublishPending        text `split_words:"true" default:"false" desc:"the first start with OUTBOX_FOLLOW=rows publishes pending rows that the slot doesn't deliver, and doesn't stop"`

@@ -12,8 +12,8 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
-// apiRolesQuery finds the API roles that may write to the table $1 or its partitions, or call the function $2 in its schema. Row level
-// security on a table shows that its owner has thought of them, and a grant on columns that the role is the application's.
+// apiRolesQuery finds the API roles that may write to the table $1 or its partitions, or call the function $2 in its schema. It skips
+// tables with row level security, and roles with a grant on columns: both show that the access is intended.
 var apiRolesQuery = `with outbox as (select * from pg_class where oid = $1),
 	granted as (
 		select grantee, 'ALL ON ' || string_agg(distinct c.oid::regclass::text, ', ') as privilege
@@ -47,11 +47,11 @@ func CheckAPIRoles(ctx context.Context, conn postgres.Queryer, table outbox.Tabl
 	if err != nil || len(roles) == 0 {
 		return fault.Wrap(err, "read the privileges on %s", table)
 	}
-	// The statement is only in the remedy's words, so that no script runs it before the application's role is named.
+	// The REVOKE is only in the remedy's text. A script that ran it automatically could lock the application out.
 	return &fault.Error{
-		What: "default privileges let roles that no login role inherits publish or read the events of " + table.String() + ": " + strings.Join(roles, ", ") +
-			"; an HTTP API such as Supabase's uses such roles for its requests",
-		Remedy: "as the table's owner, first name each of them that the application writes events with: `outbox-relay migrate --grant-writer ROLE`, " +
-			"and run doctor again; for the others, " + quote.Statement(strings.Join(statements, "; ")),
+		What: "these roles can publish events to " + table.String() + " through default privileges: " + strings.Join(roles, ", ") +
+			"; they look like the roles of an HTTP API such as Supabase's",
+		Remedy: "if the application writes events as one of these roles, run `outbox-relay migrate --grant-writer ROLE`, and run doctor again " +
+			"for a new statement; otherwise, as the table's owner, " + quote.Statement(strings.Join(statements, "; ")),
 	}
 }

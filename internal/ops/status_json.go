@@ -21,7 +21,7 @@ type Status struct {
 	Streams      []StreamStatus     `json:"streams,omitzero"` // only with any: those that have acknowledged events, or have the subject of a recent row
 	Consumers    *ConsumersStatus   `json:"consumers"`        // null: the stream could not be read
 	Rows         RowsStatus         `json:"rows"`
-	Failures     []outbox.FailedRow `json:"failures"` // the newest, at most 5; followers only if nothing else is parked
+	Failures     []outbox.FailedRow `json:"failures"` // the newest, at most 5; followers only if their table has no other parked row
 	Leftovers    LeftoversStatus    `json:"leftovers"`
 	Batch        *BatchStatus       `json:"batch"`    // the present or the last one; null: there was never any
 	Problems     []Problem          `json:"problems"` // the gravest first; empty: nothing is wrong

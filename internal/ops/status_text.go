@@ -189,7 +189,7 @@ func (s *Status) rowsText(r *report) {
 	about("kept", rows.Kept)
 	if rows.Followers != nil && *rows.Followers > 0 {
 		count("parked", new(*rows.Failed-*rows.Followers), rows.FailedExact, "at least ")
-		count("followers", rows.Followers, rows.FailedExact, "at least about ")
+		count("followers", rows.Followers, rows.FailedExact, "at least ")
 	} else {
 		count("parked", rows.Failed, rows.FailedExact, "at least about ")
 	}

@@ -53,7 +53,7 @@ type Parked struct {
 	Followers int64
 	// IsExact is false if the counts are lower bounds.
 	IsExact bool
-	// Newest has the newest rows that are no followers. It has followers only if no other row is parked in their table.
+	// Newest lists the newest parked rows. A table's followers are included only if it has no other parked rows.
 	Newest []FailedRow
 }
 

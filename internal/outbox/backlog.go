@@ -107,7 +107,7 @@ func (b *Backlog) Next(ctx context.Context, limit int) ([]string, error) {
 	return nil, nil
 }
 
-// FindLastWriters returns the transaction that has written the backlog's last row of each table. It leaves out a table without such
+// FindLastWriters returns the transaction that has written the last row to backfill of each table. It leaves out a table without such
 // rows, and one whose xmin the role may not read. Call it before Next, which then still returns all ids.
 func (b *Backlog) FindLastWriters(ctx context.Context) (writers []uint32, _ error) {
 	tables := b.left

@@ -18,7 +18,7 @@ func (t Table) hasBuiltInIDs() bool {
 	return !t.Columns.AsIs && t.Columns.Names == nil && cmp.Or(t.Columns.ID, "text") == "text"
 }
 
-// InRowOrder returns an id in SQL such that it sorts as the rows were written. The id's index doesn't have that order.
+// InRowOrder returns an id in SQL such that it sorts as the rows were written. The id's index may sort differently.
 func (t Table) InRowOrder(id string) string {
 	if !t.hasBuiltInIDs() {
 		return id
@@ -26,7 +26,7 @@ func (t Table) InRowOrder(id string) string {
 	return id + ` collate "C"`
 }
 
-// HasIndexInRowOrder reports whether the id's index has the order of InRowOrder. It has in most languages, and sorting can be saved then.
+// HasIndexInRowOrder reports whether the id's index has the order of InRowOrder. That is true for most collations, and then no sort is needed.
 func (t Table) HasIndexInRowOrder(ctx context.Context, conn *pgx.Conn) (bool, error) {
 	if !t.hasBuiltInIDs() {
 		return true, nil

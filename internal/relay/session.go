@@ -230,7 +230,7 @@ func (s *session) readSlot(ctx context.Context, stop context.CancelCauseFunc) er
 	if err := s.gate.Open(ctx); err != nil && ctx.Err() == nil {
 		return err
 	}
-	stopAnswering, err := s.conns.Client.AnswerCopies(startup.NameServer(s.conns.System), s.hasLivingDatabase)
+	stopAnswering, err := s.conns.Client.AnswerCopies(startup.IdentifyServer(s.conns.System), s.hasLivingDatabase)
 	if err != nil {
 		return err
 	}
@@ -238,8 +238,8 @@ func (s *session) readSlot(ctx context.Context, stop context.CancelCauseFunc) er
 	return s.pipeline.Read(ctx, stop, s.wal)
 }
 
-// hasLivingDatabase reports whether Postgres has answered lately. The relay of a dead primary must not keep that of the new one
-// from starting. Safe for concurrent use.
+// hasLivingDatabase reports whether Postgres has answered lately. A relay whose primary is dead must not block the new
+// primary's relay. Safe for concurrent use.
 func (s *session) hasLivingDatabase() bool {
 	probed := s.probedAt.Load()
 	return probed != nil && time.Since(*probed) < 2*walProbePause

@@ -5,7 +5,8 @@
 -- be no partition for it: a notice says so. It gives up when it must wait for a
 -- lock for more than a second, since inserts wait behind it.
 -- A partition gets the owner of its table, also if an administrator calls the function:
--- outbox_relay_drop_partitions drops no others. It gives nothing by default to a role that no login role inherits.
+-- outbox_relay_drop_partitions drops no others. The roles of an HTTP API lose their
+-- default privileges on a new partition.
 create or replace function {schema}.outbox_relay_add_partitions(outbox regclass, unit text, ahead int) returns setof text as $$
 declare
     root  pg_class;

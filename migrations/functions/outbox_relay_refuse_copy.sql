@@ -2,8 +2,8 @@
 -- makes it pending, so a row that is loaded from a copy would be published again, and no inbox could tell. While that trigger is
 -- disabled, a row keeps its id and status, and may be loaded.
 --
--- An ORM may send an id of its own, which that trigger overwrites. So a pending row counts as a copy only if it has the form of
--- the built-in ids, and is older than its transaction.
+-- An ORM may send an id of its own, which that trigger overwrites. So a pending row counts as a copy only if its id looks like
+-- a built-in one, and it was created over a minute before the transaction began.
 create or replace function {schema}.outbox_relay_refuse_copy() returns trigger as $$
 declare
     overwriting name;

@@ -9,7 +9,7 @@
 -- name, so that it can be replaced by another. Rows are locked in the order of their ids:
 -- two of them never deadlock. first_lock changes no row: it takes the strongest lock on the
 -- table and its partitions first, since raising a lock can deadlock a migration. The requests
--- have the built-in ids in the order of their bytes, whatever the database's language.
+-- list built-in ids in byte order, whatever the database's collation.
 --
 -- An array of ids is looked up in the index whatever the planner believes of the
 -- sizes, and the statement is planned for the bounds of created_at that it gets. In a

@@ -68,7 +68,7 @@ func searchForAdvice(find tableFinder, note string) judge {
 func judgeAPIRoles(ctx context.Context, f *facts.Set) (Result, error) {
 	found, err := facts.AskTables(ctx, f, findInEach(inspect.CheckAPIRoles))
 	if len(found) == 0 {
-		return pass("none can publish events by default privileges"), err
+		return pass("no role of an HTTP API can write to the built-in table through default privileges"), err
 	}
 	return reportAs(Fault, nil, fault.Join(found)), err
 }

@@ -62,7 +62,7 @@ func DescribeFollowers(parked outbox.Parked) string {
 	if parked.Followers == 0 || parked.Followers == parked.Count {
 		return ""
 	}
-	return "; " + figure.AtLeast(parked.IsExact) + figure.RowsAre(parked.Followers) + " held behind, until you retry or delete the first of each aggregate"
+	return "; " + figure.AtLeast(parked.IsExact) + figure.RowsAre(parked.Followers) + " waiting until you retry or delete the parked event that holds them"
 }
 
 func judgeKeptEvents(p checkpoint.Progress, _ facts.Settings) Result {

@@ -15,7 +15,7 @@ var (
 	// ErrRefillDue says that the stream has lost messages, and that the next session takes the next step to send them again.
 	ErrRefillDue = errors.New("the stream has lost messages: starting a session that sends them again")
 	// ErrBackfillDue says that the slot's older events are published, and that the next session publishes the rows that it has missed.
-	ErrBackfillDue = errors.New("the slot's older events are published: starting a session for the backfill")
+	ErrBackfillDue = errors.New("finished the events that precede the missed rows: starting the backfill")
 	// ErrSlotLost says that nothing more can be read from the slot. The next session recreates it.
 	ErrSlotLost = errors.New("the slot is lost")
 	// ErrSlotFree says that another relay has released the slot. The next session begins at once.

@@ -25,7 +25,8 @@ type holds struct {
 	tables    outbox.Table
 	known     heldAggregates
 
-	// listedEarlier has the followers that an earlier session has listed and not recorded. They are parked in any case.
+	// listedEarlier has the followers that an earlier session has listed and not recorded. This session parks them, even if
+	// their hold has ended.
 	listedEarlier record.ListedFollowers
 	// verdicts has the decisions about queued events from the slot, by their indexes in the tracker.
 	verdicts map[uint64]verdict
@@ -74,7 +75,7 @@ func (h *holds) mayBeHeld(e *event.Event) bool {
 // describeFollower returns the reason for parking an event behind the one with the given id.
 func describeFollower(first string) string { return fault.ParkedAsFollower.Reason(first) }
 
-// noteParked is called when the pipeline itself parks an event. All later events still pass the pipeline's checks.
+// noteParked is called when the pipeline itself parks an event. No later event has reached the sender yet.
 func (h *holds) noteParked(e *event.Event, reason string) {
 	aggregate, canHold := h.findAggregate(e)
 	if !canHold || h.publisher.source == record.Replay {

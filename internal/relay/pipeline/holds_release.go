@@ -15,19 +15,19 @@ import (
 const (
 	// searchEvery is the pause between two searches for followers that can be published.
 	searchEvery = 5 * time.Second
-	// searchShare is the least pause after a search, as a multiple of its duration. It limits the load of very many holds.
-	searchShare = 20
+	// The pause after a search is at least searchPauseFactor times as long as the search. That limits the load of very many holds.
+	searchPauseFactor = 20
 	// releaseRows is how many followers are published at once. Events from the slot wait meanwhile.
 	releaseRows = 1000
 )
 
-// ReleaseFollowers is the step of a periodic job. It publishes the followers that no longer have a parked event before them. While
+// ReleaseFollowers is the step of a periodic job. It publishes the followers whose holding event is no longer parked. While
 // nothing is parked, it runs no query.
 func (p *Pipeline) ReleaseFollowers(ctx context.Context) (pause time.Duration, _ error) {
 	h := p.publisher.holds
 	began := time.Now()
 	unblocked, err := h.findUnblocked(ctx, h.known.listAll())
-	pause = max(searchEvery, searchShare*time.Since(began))
+	pause = max(searchEvery, searchPauseFactor*time.Since(began))
 	for err == nil && len(unblocked) > 0 {
 		// A long hold must not keep the job from noticing other aggregates.
 		if time.Since(began) > pause {
@@ -112,7 +112,7 @@ func (t *tableRows) publishFollowers(aggregates []event.Aggregate, at event.Posi
 	if err := t.addVersions(&batch); err != nil {
 		return err
 	}
-	t.report.Releases.Mention("publishing followers: no parked event is left before them")
+	t.report.Releases.Mention("publishing followers: the event that held them is no longer parked")
 	t.report.Releases.Lapse("no more followers published")
 	if err := t.publishRequested(batch); err != nil {
 		return err

@@ -82,8 +82,8 @@ func (h *holds) findFollowers(ids []string) (map[string]bool, error) {
 	return followers, err
 }
 
-// passRow returns the id of the event that a row of the page must wait for. If it returns an empty id, the row counts as sent.
-func (h *holds) passRow(e *event.Event) (first string) {
+// admitRow returns the id of the event that a row of the page must wait for. If it returns an empty id, the row counts as sent.
+func (h *holds) admitRow(e *event.Event) (first string) {
 	if len(h.page) == 0 {
 		return ""
 	}
@@ -126,7 +126,7 @@ func (t *tableRows) beginPage(b record.TableBatch, rows map[string]*mapping.Row)
 func (t *tableRows) sendUnlessHeld(index uint64, row *mapping.Row) error {
 	p := t.publisher
 	e := &row.Event
-	first := p.holds.passRow(e)
+	first := p.holds.admitRow(e)
 	if first == "" {
 		return p.sendRow(index, row)
 	}

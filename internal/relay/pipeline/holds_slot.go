@@ -1,7 +1,7 @@
 package pipeline
 
-// Other parked events are barriers, and each costs a round of the recorder. A busy aggregate would slow all events down to that
-// pace. So the followers among the queued events are listed in Postgres with one statement, before any later event is sent. Matching
+// Parking an event normally stops all sending until Postgres has recorded it. For each follower of a busy aggregate, that would be
+// too slow. So the followers among the queued events are listed in Postgres with one statement, before any later event is sent. Matching
 // leaves listed followers out, so they need no barrier.
 
 import (
@@ -53,7 +53,7 @@ func (h *holds) judge(events []trackedEvent) error {
 	if err != nil {
 		return err
 	}
-	return h.listFollowers(h.selectFollowers(events, entries))
+	return h.addFollowers(h.selectFollowers(events, entries))
 }
 
 // selectFollowers gives a verdict to each event whose aggregate has a hold. It returns the followers that aren't listed yet.
@@ -82,8 +82,8 @@ func (h *holds) selectFollowers(events []trackedEvent, entries map[event.Aggrega
 	return followers
 }
 
-// listFollowers adds the followers to their holds. It lets those be sent whose rows are gone, since nothing could publish them later.
-func (h *holds) listFollowers(followers []trackedEvent) error {
+// addFollowers adds the followers to their holds. It lets those be sent whose rows are gone, since nothing could publish them later.
+func (h *holds) addFollowers(followers []trackedEvent) error {
 	if len(followers) == 0 {
 		return nil
 	}
@@ -111,7 +111,7 @@ func (h *holds) listFollowers(followers []trackedEvent) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	listed, err := h.list.ListAhead(ctx, entries)
+	listed, err := h.list.AddFollowers(ctx, entries)
 	for _, id := range listed {
 		h.verdicts[indexes[id]] = verdict{first: h.verdicts[indexes[id]].first, isListed: true}
 	}

@@ -50,7 +50,7 @@ func (p *publisher) Rejected(ctx context.Context, index uint64, e *event.Event, 
 		}
 		p.park(index, e, reason)
 	}
-	// With OUTBOX_STREAM_MODE=any, nothing is matched, and the hold is recorded already. After a crash, it stops the follower again.
+	// With OUTBOX_STREAM_MODE=any, a follower is no barrier. Its hold is in Postgres already, so after a crash it is parked again.
 	if p.stream == route.AnyStream && fault.ParkedAsFollower.Begins(reason) {
 		return nil
 	}

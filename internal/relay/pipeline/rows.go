@@ -220,7 +220,7 @@ func (t *tableRows) markFound(index, sequence uint64, row *mapping.Row) {
 		p.markFound(index, sequence, nil)
 		return
 	}
-	p.holds.passRow(&row.Event)
+	p.holds.admitRow(&row.Event)
 	p.markFound(index, sequence, row.Event.AggregateType)
 }
 

@@ -76,7 +76,7 @@ func (l *holdList) ReadStates(_ context.Context, ids []string) (map[string]recor
 	return states, l.story.countCall("HoldList.ReadStates")
 }
 
-func (l *holdList) ListAhead(_ context.Context, followers []record.HoldEntry) (listed []string, _ error) {
+func (l *holdList) AddFollowers(_ context.Context, followers []record.HoldEntry) (listed []string, _ error) {
 	for _, follower := range followers {
 		if l.add(follower) {
 			listed = append(listed, follower.ID)

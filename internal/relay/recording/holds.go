@@ -32,10 +32,10 @@ func (l HoldList) ReadStates(ctx context.Context, ids []string) (map[string]reco
 	})
 }
 
-// ListAhead adds followers to their holds.
-func (l HoldList) ListAhead(ctx context.Context, followers []record.HoldEntry) ([]string, error) {
+// AddFollowers adds followers to their holds.
+func (l HoldList) AddFollowers(ctx context.Context, followers []record.HoldEntry) ([]string, error) {
 	return query(ctx, l.recorder, func(ctx context.Context, db *endpoints.Database) ([]string, error) {
-		return db.Store.ListAhead(ctx, followers)
+		return db.Store.AddFollowers(ctx, followers)
 	})
 }
 

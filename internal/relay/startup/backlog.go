@@ -141,10 +141,12 @@ func findMissedRows(ctx context.Context, e *endpoints.Conns, a acquisition, only
 	}
 	transactions, err := leaveToSlot(ctx, e, a, first.rows)
 	past := a.slot.past
-	// The rows of a table that has joined are older than all its events. And a backfill yields only once, so that it can't starve.
-	hasYielded := past.backfillAfter != 0 && past.backfillAfter <= a.checkpoint.Position.Commit
+	wasPostponed := past.backfillAfter != 0 && past.backfillAfter <= a.checkpoint.Position.Commit
 	past.backfillAfter = 0
-	if err != nil || only != nil || hasYielded {
+	// The rows of a newly added table, and the rest of a transaction that Postgres can't send, precede the slot's events.
+	areRowsOlder := only != nil || past.SlotFailures.CountPermanent() > 0
+	// A backfill is postponed only once, or it might never run.
+	if err != nil || areRowsOlder || wasPostponed {
 		return first, err
 	}
 	past.backfillAfter, err = findOlderEvents(ctx, first.rows, transactions)
@@ -152,7 +154,7 @@ func findMissedRows(ctx context.Context, e *endpoints.Conns, a acquisition, only
 		return first, err
 	}
 	first.rows.Close()
-	e.Report.Log.Info("publishing the slot's older events before the rows that it has missed", "lsn", past.backfillAfter.String())
+	e.Report.Log.Info("postponing the backfill: the slot has older events to publish first", "lsn", past.backfillAfter.String())
 	return firstRows{after: past.backfillAfter}, nil
 }
 

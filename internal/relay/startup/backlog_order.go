@@ -18,7 +18,7 @@ type slotTransaction struct {
 	commit pglogrepl.LSN
 }
 
-// findOlderEvents returns the commit LSN up to which the slot's events are older than the backlog, or 0 if its first event isn't.
+// findOlderEvents returns the commit LSN up to which the slot's events are older than the rows to backfill, or 0 if its first event isn't.
 // The backlog can still be read afterwards.
 func findOlderEvents(ctx context.Context, backlog *outbox.Backlog, transactions []slotTransaction) (pglogrepl.LSN, error) {
 	if len(transactions) == 0 {

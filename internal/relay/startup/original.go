@@ -18,8 +18,8 @@ import (
 // originalGrace is how long the relay of the original may keep answering. After a failover, it stops within that time.
 const originalGrace = 30 * time.Second
 
-// NameServer returns a name that all relays of one running Postgres server agree on, and that no copy of that server has.
-func NameServer(system replication.System) string {
+// IdentifyServer returns a name that all relays of one running Postgres server agree on, and that no copy of that server has.
+func IdentifyServer(system replication.System) string {
 	sum := sha256.Sum256([]byte(system.Started))
 	return hex.EncodeToString(sum[:8])
 }
@@ -41,7 +41,7 @@ func checkOriginalStopped(ctx context.Context, e *endpoints.Conns, past *Past, f
 	if past.Streamed || hasNeverPublished || !mayBeUnusedCopy(f, e.System) {
 		return nil
 	}
-	server := NameServer(e.System)
+	server := IdentifyServer(e.System)
 	isRunning, err := e.Client.FindOriginal(ctx, server)
 	if err != nil && ctx.Err() == nil && usesAnyStream(e) { // That mode needs no access to JetStream's API.
 		e.Report.Log.Info("continuing without asking whether a relay reads from another copy of this database", "error", err)
@@ -57,7 +57,7 @@ func checkOriginalStopped(ctx context.Context, e *endpoints.Conns, past *Past, f
 	return wait.Until(ctx, time.Second, func() (bool, error) {
 		isRunning, err := e.Client.FindOriginal(ctx, server)
 		if isRunning && time.Since(began) > originalGrace {
-			return false, refuseCopy(e, "another copy of this database still publishes, since its relay answers through NATS")
+			return false, refuseCopy(e, "a relay is still running on another copy of this database, and has answered through NATS")
 		}
 		return !isRunning, err
 	})

@@ -122,19 +122,21 @@ func TestAnyStreamStoresAReusedID(t *testing.T) {
 	b.requireStream([]string{"twice", "twice"})
 }
 
-// The clone is a restored snapshot, so its event has the id of the original's second one.
+// The clone is a restored snapshot, so its event has the id of the original's second one. It starts while the original's relay is down.
 func TestAnyStreamGetsTheEventsOfAClone(t *testing.T) {
 	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.OwnPostgres(t, nil))
 	b.useAnyStream(jetstream.StreamConfig{})
-	b.streaming()
+	r := b.streaming()
 	b.insertAndWait("first")
 	clone := b.startCopy(b.takeSnapshot(""))
 	b.insertAndWait("production")
+	r.Terminate()
 	clone.streaming()
 	clone.insertAndWait("staging")
+	b.streaming()
 	b.insertAndWait("last")
 	b.requireContents("1=first", "2=production", "2=staging", "3=last")
 }

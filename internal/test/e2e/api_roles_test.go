@@ -65,7 +65,7 @@ func TestAPIRolesGetNothingByDefault(t *testing.T) {
 	b := setupHTTPAPI(t)
 	b.exec(`alter default privileges in schema public grant all on sequences to anon; alter default privileges in schema public grant all on functions to anon`)
 	said := b.runToEnd(0, "migrate", "--partitioned", "--grant-writer", "named")
-	requireWords(t, said, "role anon gets none of its default privileges")
+	requireWords(t, said, "revoked the default privileges of role anon")
 	b.exec(`select outbox_relay_add_partitions('events', 'month', 12)`)
 	for _, role := range []string{"anon", "reader"} {
 		if open := b.listOpenRelations(role); open != "" {

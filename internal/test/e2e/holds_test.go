@@ -155,7 +155,7 @@ func TestFollowersAreCountedApart(t *testing.T) {
 	followers := h.commit("a", "null", 2500)
 	h.awaitParked(2501)
 	status := strings.Join(strings.Fields(h.expect(0, "", "status")), " ")
-	for _, want := range []string{"parked 1 followers 2,500", "1 row is parked, such as " + first[0], "2,500 rows are held behind"} {
+	for _, want := range []string{"parked 1 followers 2,500", "1 row is parked, such as " + first[0], "2,500 rows are waiting until"} {
 		if !strings.Contains(status, want) || strings.Contains(status, followers[2499]) {
 			t.Fatalf("status lacks %q, or lists a follower:\n%s", want, status)
 		}

@@ -114,7 +114,7 @@ func TestCloneStopsBesideItsOriginal(t *testing.T) {
 			b.insertAndWait("production")
 			return !r.Running()
 		})
-		requireEnd(t, r, 1, "another copy of this database still publishes")
+		requireEnd(t, r, 1, "another copy of this database")
 	}
 	rows := b.count(`select count(*) from events`)
 	if messages := len(b.messages()); rows != messages {
@@ -150,7 +150,7 @@ func TestCloneStopsBesideAQuietOriginal(t *testing.T) {
 				}
 				return !r.Running()
 			})
-			requireEnd(t, r, 1, "its relay answers through NATS")
+			requireEnd(t, r, 1, "has answered through NATS")
 
 			r = clone.start()
 			r.WaitLog("waiting for it to stop")
