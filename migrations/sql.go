@@ -44,6 +44,7 @@ func (t Target) placeholders() *strings.Replacer {
 		"id":               {t.columnName("id")},
 		"created_at":       {t.columnName("created_at")},
 		"checkpoints":      {t.home(), "outbox_relay_checkpoints"},
+		"holds":            {t.home(), "outbox_relay_holds"},
 		"secret":           {t.home(), "outbox_relay_secret"},
 		"readers":          {t.home(), "outbox_relay_readers"},
 		"deferred":         {t.home(), "outbox_relay_deferred"},

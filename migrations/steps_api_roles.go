@@ -12,13 +12,19 @@ func revokeFromAPIRoles(condition string) string {
     loop
         execute format('revoke all on %s from %s cascade', granted.relation, granted.role);
         raise warning 'revoked the default privileges of role % on what migrate has created: no login role inherits it, as with the roles of an HTTP API; '
-            'if the application or the relay uses that role, name it with --grant-writer or --grant-relay', granted.role;
+            'if the application or the relay uses that role, name it with --grant-writer or --grant-relay; for a reader, grant SELECT again', granted.role;
     end loop;
 end;
 `
 }
 
-// apiRolesStep runs whenever migrate has installed or upgraded something. The relay's role is known by its grant on columns.
+// isCreatedNow returns the condition that this transaction has created a relation. Nothing changes the entry of a system column.
+func isCreatedNow(relation string) string {
+	return `exists (select from pg_attribute where attrelid = ` + relation + ` and attname = 'tableoid' and age(xmin) <= 0)`
+}
+
+// apiRolesStep applies to new relations, and once to those of 1.2.0 or older. So a grant that an operator makes again stays. The
+// relay's role is known by its grant on columns.
 //
 // An existing outbox keeps the grants of a role that may insert, since the application may use that role. doctor reports it.
 func (t Target) apiRolesStep() step {
@@ -27,11 +33,14 @@ func (t Target) apiRolesStep() step {
 		relations += `
             or c.oid in (select objid from pg_depend where classid = 'pg_class'::regclass and refobjid = to_regclass({'versions'}) and deptype = 'i')`
 	}
+	isUpgrade := isCreatedNow(`to_regclass({'holds'})`)
 	if !t.isAdopted() {
+		isUpgrade += ` or ` + t.hasTrigger() + ` and not exists (select from ` + findGuard(insertGuard) + `)`
 		relations += `
             or ` + isBuiltInTable + ` and c.oid in ` + postgres.TableTree("{outbox}") + `
                 and not has_any_column_privilege(grantee, {outbox}, 'INSERT')`
 	}
+	relations = `(` + relations + `) and (` + isCreatedNow("c.oid") + ` or ` + isUpgrade + `)`
 	return step{
 		drift: "default privileges give objects to a role that no login role inherits",
 		when: []string{`pg_current_xact_id_if_assigned() is not null`,

@@ -6,6 +6,8 @@ package sink
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
 	"strings"
 	"time"
@@ -25,7 +27,17 @@ const (
 
 // signalSubject returns the subject of a question or an answer. server is the asking relay's name for its Postgres server.
 func (c *Client) signalSubject(kind, server string) string {
-	return c.config.InboxPrefix + ".original." + c.config.Stream.Origin() + "." + kind + "." + server
+	return c.config.InboxPrefix + ".original." + c.config.Stream.Origin() + "." + c.digestDestination() + "." + kind + "." + server
+}
+
+// digestDestination identifies where the events go. A copy that publishes elsewhere is no rival of its original.
+func (c *Client) digestDestination() string {
+	destination := c.config.Stream.Name
+	if destination == route.AnyStream {
+		destination = c.config.Stream.Subjects
+	}
+	sum := sha256.Sum256([]byte(destination))
+	return hex.EncodeToString(sum[:4])
 }
 
 // signalRequest returns a request that changes nothing, and that the relay's user may make in its stream mode.
@@ -56,7 +68,8 @@ func (c *Client) AnswerCopies(server string, isAlive func() bool) (stop func(), 
 	return func() { _ = questions.Unsubscribe() }, nil
 }
 
-// FindOriginal reports whether a relay of this outbox is reading from another Postgres server than the named one.
+// FindOriginal reports whether a relay of this outbox is reading from another Postgres server than the named one, and
+// publishes to the same stream or subjects.
 func (c *Client) FindOriginal(ctx context.Context, server string) (isRunning bool, _ error) {
 	ctx, stop := c.denials.watch(ctx, c.signalRequest(), c.withoutDomain(c.signalRequest()))
 	defer stop()

@@ -42,6 +42,8 @@ func (a Admin) RetryRows(ctx context.Context, ids []string) error {
 				printLine(a.Err, "%s: there is no such row", id)
 			case row.Status != "failed":
 				printLine(a.Err, "%s is %s, not parked", id, quote.Cut(row.Status))
+			case row.IsFollower:
+				a.explainFollower(id)
 			}
 		}
 		if n == 0 {
@@ -50,6 +52,12 @@ func (a Admin) RetryRows(ctx context.Context, ids []string) error {
 		a.tellRetried(n)
 		return nil
 	})
+}
+
+// explainFollower says why a retry of a follower alone doesn't publish it.
+func (a Admin) explainFollower(id string) {
+	printAdvice(a.Err, "%s is behind a parked event, and is published only once that one is retried or deleted: `outbox-relay show %s` names it",
+		quote.Shell(id), quote.Operand(a.Table.Naming.Name(id)))
 }
 
 // RetryEvery does so for all rows that the relay has parked. That there are none is no error.

@@ -59,5 +59,5 @@ func (s *Server) refuseAggregateSearch() error {
 	if s.Token == nil {
 		return refusal(http.StatusForbidden, "a search by aggregate id needs OUTBOX_HTTP_TOKEN, which is not set: set it, or %s", command)
 	}
-	return refusal(http.StatusUnauthorized, "a search by aggregate id needs the token of OUTBOX_HTTP_TOKEN: enter it, or %s", command)
+	return refusal(http.StatusUnauthorized, "a search by aggregate id needs the token of OUTBOX_HTTP_TOKEN: enter it, send it as a bearer token, or %s", command)
 }

@@ -213,6 +213,8 @@ func (a Admin) tellMissing(ctx context.Context, conn *pgx.Conn, r Replay) error 
 			printLine(a.Err, "%s: there is no such row", id)
 		case row.Status == "ignored":
 			printLine(a.Err, "%s is no event: its status is in OUTBOX_STATUS_IGNORED", quote.Shell(id))
+		case row.IsFollower:
+			a.explainFollower(id)
 		case row.Status == "failed":
 			printAdvice(a.Err, "%s is parked: to publish it, run `outbox-relay retry %s` as the table's owner", quote.Shell(id), quote.Operand(a.Table.Naming.Name(id)))
 		}

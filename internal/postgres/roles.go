@@ -35,13 +35,14 @@ func HasByDefault(role, privileges, table string) string {
 }
 
 // IsAPIRole returns the condition that a role looks like one that an HTTP API switches to: default privileges give it new tables
-// or sequences like this one, and no login role inherits it. Login roles that have the owner's privileges anyway don't count.
+// or sequences like this one, and no login role inherits it or begins its sessions with it. Login roles that have the owner's privileges anyway don't count.
 // role is SQL for an OID, and table names a row of pg_class. inbox/inbox.sql has the same rule.
 func IsAPIRole(role, table string) string {
 	return `(exists (select from pg_catalog.pg_roles where oid = ` + role + ` and oid <> ` + table + `.relowner and not rolreplication)
             and exists (select from pg_catalog.pg_default_acl, pg_catalog.aclexplode(defaclacl) as by_default
                 where defaclobjtype in ('r', 'S') and defaclnamespace in (0, ` + table + `.relnamespace)
                     and pg_catalog.pg_has_role(defaclrole, ` + table + `.relowner, 'member') and by_default.grantee = ` + role + `)
+            and not exists (select from pg_catalog.pg_db_role_setting where 'role=' || pg_catalog.pg_get_userbyid(` + role + `) = any (setconfig))
             and not exists (select from pg_catalog.pg_roles as login
                 where login.rolcanlogin and pg_catalog.pg_has_role(login.oid, ` + role + `, 'usage')
                     and (login.oid = ` + role + ` or not pg_catalog.pg_has_role(login.oid, ` + table + `.relowner, 'usage'))))`

@@ -10,6 +10,7 @@ import (
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres/pgtime"
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/relay/endpoints"
 	"outbox-relay/replication"
@@ -50,9 +51,10 @@ func checkOriginalStopped(ctx context.Context, e *endpoints.Conns, past *Past, f
 	if !isRunning {
 		return err
 	}
-	e.Report.Log.Warn("a relay of this outbox is reading from another Postgres server: waiting for it to stop", "duration", originalGrace,
-		"remedy", "after a failover, stop the old primary; on a clone, stop this relay")
-	defer reportPause(e, "a relay of this outbox is reading from another Postgres server", originalGrace)()
+	e.Report.Board.Raise(problem.SlowStart, problem.PauseSubject,
+		"reason", "a relay is still running on another copy of this database: waiting up to "+originalGrace.String()+" for it to stop",
+		"remedy", "if this is the right database, stop the other one and its relay; if this is a clone, stop this relay")
+	defer e.Report.Board.Clear(problem.SlowStart, problem.PauseSubject)
 	began := time.Now()
 	return wait.Until(ctx, time.Second, func() (bool, error) {
 		isRunning, err := e.Client.FindOriginal(ctx, server)
@@ -65,9 +67,9 @@ func checkOriginalStopped(ctx context.Context, e *endpoints.Conns, past *Past, f
 
 // refuseCopy returns the error for a database whose original is still in use. evidence says how that is known.
 func refuseCopy(e *endpoints.Conns, evidence string) error {
-	remedy := "after a failover, stop the old primary and start the relay again; on a clone, " + fault.RemoveRelay + ", and use another NATS server"
+	remedy := "if this is the right database, stop the other one and its relay, and start this relay again; on a clone, " + fault.RemoveRelay + ", and use another NATS server"
 	if !usesAnyStream(e) {
 		remedy += " or set " + e.Config.Sink(e.System).Stream.Own
 	}
-	return &fault.Error{What: evidence + ": this one is a clone, or the old primary is still running", Remedy: remedy}
+	return &fault.Error{What: evidence + ": one of the two is a clone, or an old primary is still running", Remedy: remedy}
 }

@@ -64,6 +64,8 @@ func TestAPIRolesGetNothingByDefault(t *testing.T) {
 	testenv.CI(t)
 	b := setupHTTPAPI(t)
 	b.exec(`alter default privileges in schema public grant all on sequences to anon; alter default privileges in schema public grant all on functions to anon`)
+	b.exec(`create role reports; create role analyst login noinherit in role reports; alter role analyst set role reports;
+		alter default privileges in schema public grant select on tables to reports`)
 	said := b.runToEnd(0, "migrate", "--partitioned", "--grant-writer", "named")
 	requireWords(t, said, "revoked the default privileges of role anon")
 	b.exec(`select outbox_relay_add_partitions('events', 'month', 12)`)
@@ -72,6 +74,7 @@ func TestAPIRolesGetNothingByDefault(t *testing.T) {
 			t.Errorf("%s has privileges on %s", role, open)
 		}
 	}
+	b.exec(`set role reports; select from events; reset role`)
 	b.requireEmitters("Batch its_relay member named team")
 	b.runToEnd(0, "doctor")
 	b.requireWarnedRoles(`"Batch" team`)
@@ -86,14 +89,18 @@ func TestUpgradeTakesDefaultPrivilegesFromAPIRoles(t *testing.T) {
 	if code := testenv.StartBinary(t, testenv.ReleaseBinary(t, "0f45e2fc"), b.with(), "migrate").Wait(time.Minute); code != 0 {
 		t.Fatalf("the release's migrate ends with %d", code)
 	}
-	b.runToEnd(0, "migrate")
+	requireWords(t, b.runToEnd(0, "migrate"), "role anon may call outbox_emit")
 	for role, want := range map[string]string{"anon": "events", "named": "events", "reader": ""} {
 		if open := b.listOpenRelations(role); open != want {
 			t.Errorf("%s has privileges on %q, want %q", role, open, want)
 		}
 	}
 
+	b.exec(`grant select on events to reader; drop function outbox_retry_all`)
 	b.runToEnd(0, "migrate", "--grant-writer", "named")
+	if open := b.listOpenRelations("reader"); open != "events" {
+		t.Errorf("after a new grant and a repair, reader has privileges on %q", open)
+	}
 	var diagnosis ops.Diagnosis
 	b.runForJSON(1, &diagnosis, "doctor")
 	check := diagnosis.Checks[slices.IndexFunc(diagnosis.Checks, func(c ops.Check) bool { return c.Name == "api_roles" })]

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -20,7 +21,7 @@ type hostile struct {
 }
 
 func hostileRows() []hostile {
-	usual := hostile{"order", "placed", "7", `{}`, `1`, ""}
+	usual := hostile{"order", "placed", "usual", `{}`, `1`, ""}
 	var rows []hostile
 	for _, s := range []string{".", "..", "*", ">", "events.>", "$JS.API.STREAM.DELETE.EVENTS", "_INBOX_outbox.x", "a b", "\t", "\n", "\r\n",
 		"x\r\nPUB events.forged.x 0\r\n\r\n", "x 1 1\r\n\r\nPING\r\n", "\x01\x1f\x7f", "=2E", "=", "ü\u202e\u2028", "😀", "'; drop table events; --", `{id}`, "%s%n",
@@ -32,6 +33,7 @@ func hostileRows() []hostile {
 	headers := func(object, refused string) {
 		row := usual
 		row.headers, row.refused = object, refused
+		row.aggregateID = strconv.Itoa(len(rows)) // A parked row would hold the next ones of its aggregate.
 		rows = append(rows, row)
 	}
 	headers(`{"a": "x", "A": "y", "Nats_Rollup": "all", "Status": "503", "Description": "x", "Reply": "events.x"}`, "")

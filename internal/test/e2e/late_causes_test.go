@@ -147,8 +147,7 @@ func TestDoctorFindsRowsWithoutAggregateID(t *testing.T) {
 	b.useAnyStream(jetstream.StreamConfig{})
 	b.insert(100)
 	requireWords(t, strings.Join(strings.Fields(b.runToEnd(0, "doctor")), " "), "warning aggregate_id most of the newest rows", "fill in the aggregate id")
-	b.allowUpdates()
-	b.exec(`update events set aggregate_id = id`)
+	b.exec(`alter table events disable trigger check_outbox_update; update events set aggregate_id = id`)
 	if said := b.runToEnd(0, "doctor"); strings.Contains(said, "warning  aggregate_id") {
 		t.Errorf("doctor says:\n%s", said)
 	}

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"regexp"
+	"strings"
 	"testing"
 	"time"
 
@@ -153,12 +154,36 @@ func TestCloneStopsBesideAQuietOriginal(t *testing.T) {
 			requireEnd(t, r, 1, "has answered through NATS")
 
 			r = clone.start()
-			r.WaitLog("waiting for it to stop")
+			r.WaitLog("for it to stop")
 			b.must(b.cluster.Stop(t.Context(), pgserver.Immediate))
 			b.requireStream(append(ids, cloned...))
 			if !original.Running() {
 				t.Error("the original's relay has ended, so the test doesn't show that a relay without Postgres stays silent")
 			}
 		})
+	}
+}
+
+// A clone that has its own stream keeps no relay from starting, not even the original's after a restart of its server.
+func TestCloneWithItsOwnStreamIsNoRival(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupFreshOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	r := b.streaming()
+	ids := b.insert(1)
+	b.awaitNonePending()
+	r.Terminate()
+	clone := b.startCopy(b.takeSnapshot(""))
+	clone.runToEnd(0, "drop", b.slot())
+	clone.runToEnd(0, "migrate")
+	clone.grant()
+	clone.streaming("STREAM=CLONE", "SUBJECT=clone.{aggregate_type}.{event_type}")
+
+	ids = append(ids, b.insert(1)...)
+	r = b.streaming()
+	b.requireStream(ids)
+	if strings.Contains(r.Logs(), "another copy") {
+		t.Error("the original has waited for the clone")
 	}
 }
