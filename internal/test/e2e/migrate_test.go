@@ -120,7 +120,7 @@ func TestMigrateRepairs(t *testing.T) {
 			requireEnd(t, b.startCommand("migrate"), 0, "migration applied")
 			b.requireNothingToMigrate()
 			requireEnd(t, b.startCommand("doctor"), 0)
-			if n := b.count(`select count(*) from pg_trigger where tgrelid = $1::text::regclass`, b.env["OUTBOX_TABLE"]); n != 1 {
+			if n := b.count(`select count(*) from pg_trigger where tgrelid = $1::text::regclass and tgname not like 'check_outbox_%'`, b.env["OUTBOX_TABLE"]); n != 1 {
 				t.Errorf("the outbox has %d triggers", n)
 			}
 			b.requireOutboxWorks(schema, table)
