@@ -18,13 +18,14 @@ func TestFaultOfAnotherTable(t *testing.T) {
 	t.Parallel()
 	for sql, want := range map[string]string{
 		``: ``,
-		`create rule hidden as on update to other.events do instead nothing`:                                     `table "other"."events" has rule "hidden"`,
-		`alter table other.events drop column payload cascade`:                                                   `table "other"."events" has no column payload`,
-		`alter publication outbox_relay drop table other.events; alter table other.events alter id type varchar`: `column "id" of table "other"."events" is of type character varying`,
-		`drop table other.outbox_relay_secret`:                                                                   `table "other"."outbox_relay_secret" does not exist`,
-		`alter publication outbox_relay drop table other.events`:                                                 `does not contain table "other"."events"`,
-		`create or replace function other.outbox_retry(variadic ids text[]) returns bigint return 1`:             `function "other"."outbox_retry"(text[]) was made by an earlier release`,
-		`alter publication outbox_relay set (publish_via_partition_root = false)`:                                `does not publish partitions under their root`,
+		`create rule hidden as on update to other.events do instead nothing`: `table "other"."events" has rule "hidden"`,
+		`alter table other.events drop column payload cascade`:               `table "other"."events" has no column payload`,
+		`alter publication outbox_relay drop table other.events; drop trigger check_outbox_insert on other.events;
+			alter table other.events alter id type varchar`: `column "id" of table "other"."events" is of type character varying`,
+		`drop table other.outbox_relay_secret`:                                                       `table "other"."outbox_relay_secret" does not exist`,
+		`alter publication outbox_relay drop table other.events`:                                     `does not contain table "other"."events"`,
+		`create or replace function other.outbox_retry(variadic ids text[]) returns bigint return 1`: `function "other"."outbox_retry"(text[]) was made by an earlier release`,
+		`alter publication outbox_relay set (publish_via_partition_root = false)`:                    `does not publish partitions under their root`,
 	} {
 		t.Run(want, func(t *testing.T) {
 			t.Parallel()

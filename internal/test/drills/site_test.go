@@ -148,7 +148,8 @@ func (d *drill) createTables() {
 		created = "type timestamp, alter created_at set default (now() at time zone '" + d.zone + "')"
 	}
 	for _, table := range d.tables {
-		d.exec(`drop trigger on_events_create on ` + table + `; alter table ` + table + ` drop id, add id ` + id + `,
+		d.exec(`drop trigger if exists check_outbox_update on ` + table)
+		d.exec(`drop trigger on_events_create on ` + table + `; alter table ` + table + ` drop id cascade, add id ` + id + `,
 			alter created_at ` + created + `, alter status set default 'pending'`)
 	}
 	d.env["OUTBOX_COLUMN_ID"] = "id"

@@ -264,7 +264,7 @@ func TestInboxSQLGivesAPIRolesNothing(t *testing.T) {
 	l.exec(`create role ` + anon + `; create role ` + service + ` login;
 		alter default privileges grant all on tables to ` + both + `; alter default privileges grant all on sequences to ` + both)
 	defer func() { l.exec(`drop owned by ` + both + `; drop role ` + both) }()
-	const countOpen = `select count(distinct oid) from pg_class, aclexplode(relacl) where grantee::regrole::text = $1`
+	const countOpen = `select count(distinct oid) from pg_class, aclexplode(relacl) where grantee = $1::text::regrole`
 	l.installInbox()
 	l.require(0, countOpen, anon)
 	l.require(3, countOpen+` and relkind = 'r'`, service)
