@@ -93,13 +93,15 @@ func (o *outbox) leaveConsumerStuck() {
 	}
 }
 
-// parkAndRetry has an event that no message can carry, and fixes it.
+// parkAndRetry has an event that no message can carry and its follower, and fixes the first.
 func (o *outbox) parkAndRetry() {
 	o.Helper()
 	var id string
-	must(o, o.sql.QueryRow(o.Context(), `insert into events (aggregate_type, event_type, payload, headers)
-		values ('order', 'rejected', '{}', '{"ce-id": "no"}') returning id`).Scan(&id))
+	must(o, o.sql.QueryRow(o.Context(), `insert into events (aggregate_type, aggregate_id, event_type, payload, headers)
+		values ('order', '1', 'rejected', '{}', '{"ce-id": "no"}') returning id`).Scan(&id))
 	o.awaitStatus(id, "failed")
+	o.exec(`insert into events (aggregate_type, aggregate_id, event_type, payload) values ('order', '1', 'created', '{}')`)
+	o.await(`outbox_relay_followers_parked_total`)
 	o.await(`outbox_relay_events_parked_total{aggregate_type="order"}`)
 	o.exec(`update events set headers = null where id = $1`, id)
 	o.exec(`select outbox_retry($1)`, id)
