@@ -38,7 +38,7 @@ func TestPartitionedOutbox(t *testing.T) {
 			execute(t, conn, "select pg_create_logical_replication_slot('listen_'||split_part(current_database(), ' ', 1), 'pgoutput', true)")
 
 			const columns = "(id, version, aggregate_type, event_type, payload, status, published_at, failed_at, failed_reasons, failed_attempts, retried_at, retried_attempts"
-			const values = "('mine', 7, 'order', 'created', '{}', 'published', now(), now(), '{x}', 7, now(), 7"
+			const values = "('mine', 7, 'order', 'created', '{}', 'new', now(), now(), '{x}', 7, now(), 7"
 			execute(t, conn, fmt.Sprintf(`begin;
 				insert into %[1]s %[2]s, created_at) values %[3]s, '2020-06-01');
 				insert into old %[2]s, created_at) values %[3]s, '2020-06-01');
