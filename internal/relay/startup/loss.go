@@ -50,7 +50,9 @@ func findLoss(ctx context.Context, e *endpoints.Conns, past *Past, plan recovery
 		return loss{}, err
 	}
 	var l loss
-	if plan.Rewind != nil || past.HasSeenLoss {
+	// Until the server's id is recorded, a purge can't be told from a restart's loss. An empty stream is quick to read.
+	needsServerID := recent.Server == "" && e.Stream.Last == 0
+	if plan.Rewind != nil || past.HasSeenLoss || needsServerID {
 		past.HasSeenLoss = false
 		l.reading, err = readMissing(ctx, e, recent, cp)
 	} else {
