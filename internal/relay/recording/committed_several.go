@@ -80,6 +80,10 @@ func (c *CommittedRows) dropStillUnreadable(ctx context.Context, requests []*row
 	skipped := c.selectTables(requests, func(q *rowread.Request) bool {
 		return time.Since(c.skippedAt[c.tableOf(q.Wanted).Layout.OID]) < unavailablePause
 	})
+	if len(skipped) == 0 {
+		return requests
+	}
+	rowread.AwaitLocksOfEndedTransactions(ctx, c.conn.sql)
 	unreadable := rowread.ListUnreadable(ctx, c.conn.sql, skipped)
 	var others []*rowread.Request
 	for _, q := range requests {

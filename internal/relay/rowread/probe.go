@@ -59,6 +59,23 @@ func probeTables(ctx context.Context, conn *pgx.Conn, tables []outbox.Table, sta
 	return oids
 }
 
+// AwaitLocksOfEndedTransactions waits, for up to 250 ms, until no transaction that has ended still has an exclusive lock. Postgres
+// makes a commit visible before it releases the locks, so a probe could take a transaction's own lock for a reason to skip its events.
+// Source: CommitTransaction in xact.c. An exclusive lock comes with a transaction id, and the id goes first.
+//
+// It doesn't wait after an error, since a service may withhold pg_locks.
+func AwaitLocksOfEndedTransactions(ctx context.Context, conn *pgx.Conn) {
+	_, _ = conn.Exec(ctx, `do $$ begin
+			for attempt in 1..250 loop
+				exit when not exists (select from pg_catalog.pg_locks l join pg_catalog.pg_stat_activity a using (pid)
+					where l.locktype = 'relation' and l.mode = 'AccessExclusiveLock' and l.granted and a.backend_xid is null);
+				perform pg_catalog.pg_sleep(0.001), pg_catalog.pg_stat_clear_snapshot();
+			end loop;
+		exception when others then
+			null;
+		end $$`)
+}
+
 // ListLockedWith returns the OIDs of all relations that can't be read because of the transaction that has locked the given table.
 // It returns none after an error, since a service may withhold pg_locks.
 func ListLockedWith(ctx context.Context, conn *pgx.Conn, table outbox.Table) []uint32 {

@@ -70,6 +70,22 @@ func TestRowDeletedDuringALongLockIsReported(t *testing.T) {
 	f.requireNoProblem("stream_gap")
 }
 
+// Postgres makes a commit visible before it releases the locks. With very many locks, the relay always gets the commit in between.
+func TestTransactionsOwnLockDoesNotHideItsEvent(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	cluster := testenv.OwnPostgres(t, map[string]string{"max_locks_per_transaction": "2048"})
+	g := setupGuestOn(t, cluster, timedBox+`; create table box2 (like box including all)`, "FOLLOW=rows", timedMarker, "TABLE=box,box2")
+	f := followed{guest: g, table: "box2"}
+	f.migrate()
+	f.streaming()
+	unlock := f.commitAndLock(insertAndDelete(1, "lost") + `insert into box (id, payload) values (1, 'other table')`)
+	f.awaitRows(1, "box where sent is not null")
+	unlock(`select count(pg_advisory_xact_lock(n)) from generate_series(1, 300000) n;` +
+		strings.ReplaceAll(insertAndDelete(2, "at the lock''s end"), "{}", f.table))
+	f.requirePayloads("other table", "at the lock's end")
+}
+
 func TestUnreadInsertsAreReportedOnlyIfTheyAreLost(t *testing.T) {
 	testenv.CI(t)
 	testenv.OneVariant(t, "crash and a loss")
