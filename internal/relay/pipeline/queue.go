@@ -165,8 +165,12 @@ func (q *queue) queryAndPublish(inserts []insert) error {
 	return q.flushAdmitted()
 }
 
-// flushAdmitted publishes the first inserts, as far as the gate admits them now. It is for OUTBOX_FOLLOW=inserts.
+// flushAdmitted publishes the first inserts, as far as the gate admits them now. With OUTBOX_FOLLOW=rows it publishes none, since
+// they need their rows.
 func (q *queue) flushAdmitted() error {
+	if q.follower != nil {
+		return nil
+	}
 	for {
 		if err := q.flushReady(); err != nil {
 			return err
