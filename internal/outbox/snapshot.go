@@ -74,4 +74,7 @@ func (s Snapshot) Visible(xid uint32) bool {
 // snapshot doesn't list those that run.
 func (s Snapshot) Ended(xid uint32) bool { return s.full(xid) < s.xmin }
 
+// XIDPrecedes reports whether the first transaction id is older than the second. Transaction ids wrap around.
+func XIDPrecedes(xid, other uint32) bool { return int32(xid-other) < 0 }
+
 func (s Snapshot) full(xid uint32) uint64 { return s.xmax + uint64(int64(int32(xid-uint32(s.xmax)))) }

@@ -103,7 +103,7 @@ func (r *rowReader) mayPredateAttachment(partition, xmin uint32) bool {
 	if slices.Contains(r.rewrites, xmin) {
 		xmin = a.CreatedBy
 	}
-	return slices.ContainsFunc(a.AttachedBy, func(xid uint32) bool { return int32(xmin-xid) < 0 })
+	return slices.ContainsFunc(a.AttachedBy, func(xid uint32) bool { return outbox.XIDPrecedes(xmin, xid) })
 }
 
 // readPages adds the rows of a range of pages that have one of the states, and counts the others.

@@ -6,6 +6,7 @@ package startup
 
 import (
 	"context"
+	"slices"
 
 	"github.com/jackc/pglogrepl"
 
@@ -27,20 +28,10 @@ func findOlderEvents(ctx context.Context, backlog *outbox.Backlog, transactions 
 	writers, err := backlog.FindLastWriters(ctx)
 	var last pglogrepl.LSN
 	for _, t := range transactions {
-		if !precedesAny(t.xid, writers) {
+		if !slices.ContainsFunc(writers, func(writer uint32) bool { return outbox.XIDPrecedes(t.xid, writer) }) {
 			break
 		}
 		last = t.commit
 	}
 	return last, err
-}
-
-// precedesAny reports whether a transaction id is older than one of the others. Transaction ids wrap around.
-func precedesAny(xid uint32, others []uint32) bool {
-	for _, other := range others {
-		if int32(xid-other) < 0 {
-			return true
-		}
-	}
-	return false
 }
