@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"regexp"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -14,6 +15,11 @@ import (
 )
 
 const defaultTimeout = 4 * time.Second
+
+var (
+	natsName   = regexp.MustCompile(`^[^\s.*>/\\]+$`)
+	natsFilter = regexp.MustCompile(`^([^\s.]+\.)*[^\s.]+$`)
+)
 
 // Consumer is a durable consumer of JetStream with an inbox. Name, Stream, DB and one of Do and DoBatch are required.
 //
@@ -31,13 +37,24 @@ type Consumer struct {
 	// Stream is the name of the stream, which must exist.
 	Stream string
 
-	// Subject selects the events, and can have wildcards. If it is one of an existing durable consumer's filters, all those
-	// filters stay. Otherwise it replaces them.
+	// Subject selects the events, and can have wildcards. While processes have different subjects, as during a deploy, each handler
+	// gets only its own events. If an operator has given the durable consumer a list of filters that has this subject, the handler
+	// gets the events of them all.
 	//
 	// Defaults to all subjects of the stream.
 	Subject string
 
-	// From is the time from which a new durable consumer reads the stream. An existing one keeps its position.
+	// Subjects takes the place of Subject, for several. If two overlap, one must cover the other.
+	Subjects []string
+
+	// Key returns the order key of an event. A dead letter holds the later events with its key, and an empty key holds nothing.
+	// The result must depend only on the event.
+	//
+	// Defaults to the event's source, aggregate type and aggregate id.
+	Key func(Event) string
+
+	// From is the time from which the first durable consumer reads the stream. An existing one keeps its position, and a missing one
+	// is created again where the first one began.
 	//
 	// Defaults to the oldest message.
 	From time.Time
@@ -46,7 +63,7 @@ type Consumer struct {
 	DB *pgxpool.Pool
 
 	// Do does the work for an event, in the transaction that records it. If it commits or rolls back that transaction, the
-	// attempt fails; savepoints are allowed. It must return when its context ends. A panic is not recovered.
+	// attempt fails; savepoints are allowed. It must return when its context ends. A panic is a failed attempt.
 	Do func(context.Context, pgx.Tx, Event) error
 
 	// Timeout limits each transaction. Postgres enforces it, too, so a frozen process frees its locks. If a process dies during a
@@ -85,9 +102,12 @@ type Consumer struct {
 // Run creates or updates the durable consumer, and handles its events until ctx ends. It then finishes the current transaction, and
 // returns nil.
 //
-// Run logs an outage of Postgres or NATS, and waits for its end. It returns an error if NATS doesn't answer at the start, or if
-// waiting won't help: the stream or the durable consumer is missing, somebody has changed that consumer's limits, the inbox's SQL is
-// missing or too old, or the connection to NATS is closed. Fix the cause, and then restart the service.
+// Run logs an outage of Postgres or NATS, and waits for its end. If the database lacks the effects of acknowledged events, as after
+// a restore, it logs two statements, and waits until an operator has run one.
+//
+// It returns an error if NATS doesn't answer at the start, or if waiting won't help: the stream or the durable consumer is missing,
+// somebody has changed that consumer's limits, the inbox's SQL is missing or too old, or the connection to NATS is closed. Fix the
+// cause, and then restart the service.
 func (c *Consumer) Run(ctx context.Context, js jetstream.JetStream) error {
 	if err := c.run(ctx, js); err != nil {
 		return fmt.Errorf("consumer %s of stream %s: %w", c.Name, c.Stream, err)
@@ -99,11 +119,7 @@ func (c *Consumer) run(ctx context.Context, js jetstream.JetStream) error {
 	if err := c.validate(); err != nil {
 		return err
 	}
-	durable, err := c.openDurable(ctx, js)
-	if err != nil {
-		return err
-	}
-	return newProcess(c, js.Conn(), durable).run(ctx)
+	return newProcess(c, js).run(ctx)
 }
 
 func (c *Consumer) validate() error {
@@ -112,10 +128,21 @@ func (c *Consumer) validate() error {
 		return errors.New("set DB")
 	case (c.Do == nil) == (c.DoBatch == nil):
 		return errors.New("set either Do or DoBatch")
+	case c.Subject != "" && len(c.Subjects) > 0:
+		return errors.New("set either Subject or Subjects")
+	case !natsName.MatchString(c.Stream):
+		return fmt.Errorf("the Stream is %q: set a name without spaces, dots, slashes and wildcards", c.Stream)
+	case !natsName.MatchString(c.durableName()):
+		return fmt.Errorf("the durable consumer's name is %q: set a Name or Durable without spaces, dots, slashes and wildcards", c.durableName())
 	case c.Batch < 0:
 		return fmt.Errorf("the Batch is %d: set a positive number, or 0 for single events", c.Batch)
 	case c.timeout() < time.Millisecond:
 		return fmt.Errorf("the Timeout is %s: set a duration such as 10*time.Second", c.Timeout)
+	}
+	for _, subject := range c.listSubjects() {
+		if !natsFilter.MatchString(subject) {
+			return fmt.Errorf("the subject %q is invalid: set one such as events.order.*, without spaces and empty parts", subject)
+		}
 	}
 	return nil
 }
@@ -136,23 +163,17 @@ func (c *Consumer) Record(ctx context.Context, tx pgx.Tx, e Event) (isNew bool, 
 
 func (c *Consumer) timeout() time.Duration { return cmp.Or(c.Timeout, defaultTimeout) }
 
-func (c *Consumer) logger() *slog.Logger {
-	return cmp.Or(c.Logger, slog.Default()).With("consumer", c.Name)
+func (c *Consumer) durableName() string { return cmp.Or(c.Durable, c.Name) }
+
+func (c *Consumer) listSubjects() []string {
+	if len(c.Subjects) > 0 {
+		return c.Subjects
+	}
+	return []string{cmp.Or(c.Subject, ">")}
 }
 
-func (c *Consumer) callHandler(ctx context.Context, tx pgx.Tx, events []Event) error {
-	if c.DoBatch != nil && len(events) > 0 {
-		return c.DoBatch(ctx, tx, events)
-	}
-	for _, e := range events {
-		if err := c.Do(ctx, tx, e); err != nil {
-			return err
-		}
-		if tx.Conn().PgConn().TxStatus() == 'I' { // the next event would be handled outside a transaction
-			return errTransactionEnded
-		}
-	}
-	return nil
+func (c *Consumer) logger() *slog.Logger {
+	return cmp.Or(c.Logger, slog.Default()).With("consumer", c.Name)
 }
 
 func (c *Consumer) report(outcome Outcome) {

@@ -2,70 +2,102 @@ package inbox
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
+	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/nats-io/nats.go"
+
+	"outbox-relay/inbox/internal/core"
 )
 
-func (p *process) saveDeadLetter(ctx context.Context, m message, cause error) error {
-	return p.callFunction(ctx, p.qualify("inbox_dead_letter")+`($1, $2, $3, $4, $5)`,
-		p.Name, []byte(m.Subject()), formatHeader(m.Headers()), m.Data(), []byte(cause.Error()))
+// saveLetter saves a message in dead_letters, and reports whether its event was new. Without a cause, it is a follower.
+func (p *process) saveLetter(ctx context.Context, tx pgx.Tx, link link, m core.Message, key, cause []byte) (isNew bool, err error) {
+	err = p.callFunction(ctx, tx, &isNew, "inbox_save_letter",
+		p.Name, link.durableID, link.instance, m.Delivery, m.Sequence, m.StoredAt, []byte(m.Subject), formatHeader(m.Header), key, m.Data, cause)
+	return isNew, err
 }
 
-// retryDeadLetters makes one attempt at each dead letter whose column retry is true. A failure resets that column.
-func (p *process) retryDeadLetters(ctx context.Context) {
-	for ctx.Err() == nil {
-		letter, a := p.attemptOldestDeadLetter(context.WithoutCancel(ctx))
+// saveDeadLetter saves the message of the attempt that has just failed.
+func (p *process) saveDeadLetter(ctx context.Context, m core.Message) {
+	link := p.link
+	a := p.failed
+	p.begin(func() func() {
+		var isNew bool
+		err := p.runOwnTransaction(ctx, p.timeout(), func(ctx context.Context, tx pgx.Tx) (err error) {
+			isNew, err = p.saveLetter(ctx, tx, link, m, a.keys[0], []byte(a.err.Error()))
+			return err
+		})
+		return func() {
+			switch {
+			case err != nil:
+				p.failed.err = fmt.Errorf("%w; and its dead letter can't be saved: %w", a.err, err)
+			case isNew:
+				p.log.Error("never handled: see the table dead_letters", "event", a.events[0].ID, "subject", m.Subject, "error", a.err)
+				p.reportFailure(ResultDeadLetter, a)
+			default:
+				p.report(Outcome{Result: ResultRepeat, Event: a.events[0], Duration: a.duration})
+			}
+			p.core.Saved(err == nil)
+		}
+	})
+}
+
+// retryDeadLetter makes one attempt at the oldest dead letter that is due. A failure resets its column retry.
+func (p *process) retryDeadLetter(ctx context.Context) {
+	link := p.link
+	p.begin(func() func() {
+		letter, a := p.attemptDeadLetter(ctx, link)
+		isAttempted := letter != nil && *letter != 0
 		err := a.err
-		switch {
-		case letter == 0 && errors.Is(err, pgx.ErrNoRows):
-			return
-		case err == nil:
-			p.log.Info("handled a dead letter", "id", letter)
-			p.reportSuccess(a)
-		case letter != 0:
-			p.log.Error("a dead letter has failed again", "id", letter, "error", err)
-			p.report(Outcome{Result: ResultDeadLetter, Event: a.events[0], Err: err, Duration: a.duration})
-			err = p.callFunction(context.WithoutCancel(ctx), p.qualify("inbox_retry_failed")+`($1, $2)`, letter, []byte(err.Error()))
+		if isAttempted && err != nil {
+			err = p.queryRow(ctx, nil, "inbox_retry_failed", *letter, []byte(a.err.Error()))
 		}
-		if err != nil {
-			p.log.Warn("can't use the table dead_letters", "error", err)
-			return
+		return func() {
+			if isAttempted {
+				p.reportRetry(*letter, a)
+			}
+			if err != nil && !hasCode(err, codeUnlinked) {
+				p.logRarely(slog.LevelWarn, "can't use the table dead_letters", "error", err)
+			}
+			p.core.Retried(letter != nil && err == nil)
 		}
-	}
+	})
 }
 
-// attemptOldestDeadLetter deletes a dead letter and calls the handler, in one transaction. It returns the letter's id, or 0 if it
-// hasn't read one.
-func (p *process) attemptOldestDeadLetter(ctx context.Context) (letter int64, a attempt) {
-	a = attempt{events: make([]Event, 1), isNew: make([]bool, 1)}
+// attemptDeadLetter deletes a dead letter and calls the handler, in one transaction. letter is the result of inbox_lock_retry.
+func (p *process) attemptDeadLetter(ctx context.Context, link link) (letter *int64, a attempt) {
+	a = newAttempt(Event{})
 	began := time.Now()
-	a.err = p.runTransaction(ctx, func(ctx context.Context, tx pgx.Tx) error {
-		var subject string
-		var headerJSON, payload []byte
-		err := tx.QueryRow(ctx, `select letter, subject, header, payload from `+p.qualify("inbox_next_retry")+`($1)`, p.Name).
-			Scan(&letter, &subject, &headerJSON, &payload)
+	a.err = p.runHandlerTransaction(ctx, func(ctx context.Context, tx pgx.Tx) error {
+		err := p.callFunction(ctx, tx, &letter, "inbox_lock_retry", p.Name, link.durableID, link.instance, link.subjects)
+		if err != nil || letter == nil || *letter == 0 {
+			return err
+		}
+		var source, id, version string
+		var subject, headers, payload []byte
+		err = tx.QueryRow(ctx, `select result, source, event_id, version, subject, headers, payload from `+p.formatCall("inbox_claim_letter", 1), *letter).
+			Scan((*string)(&a.results[0]), &source, &id, &version, &subject, &headers, &payload)
 		if err != nil {
 			return p.explain(err)
 		}
-		var header nats.Header
-		if err := json.Unmarshal(headerJSON, &header); err != nil {
-			return err
-		}
-		a.events[0] = newEvent(subject, header, payload)
-		return p.claimAndHandle(ctx, tx, a, p.qualify("inbox_claim_retry")+`($1)`, letter)
+		e := newEvent(string(subject), parseHeader(headers), payload)
+		e.Source = source
+		e.ID = id
+		e.Version = version
+		a.events[0] = e
+		return p.callHandler(ctx, tx, a.listNewEvents())
 	})
 	a.duration = time.Since(began)
 	return letter, a
 }
 
-// callFunction calls one of the inbox's functions in a transaction of its own.
-func (p *process) callFunction(ctx context.Context, call string, args ...any) error {
-	return p.explain(p.runTransaction(ctx, func(ctx context.Context, tx pgx.Tx) error {
-		_, err := tx.Exec(ctx, `select `+call, args...)
-		return err
-	}))
+func (p *process) reportRetry(letter int64, a attempt) {
+	if a.err == nil {
+		p.log.Info("handled a dead letter", "id", letter)
+		p.reportSuccess(a)
+		return
+	}
+	p.log.Error("a dead letter has failed again", "id", letter, "error", a.err)
+	p.reportFailure(ResultDeadLetter, a)
 }

@@ -23,6 +23,9 @@
 // constraint or an exceeded limit, five times in a row. The event then becomes a dead letter: a row in the table dead_letters. Set its
 // column retry to true, and a running consumer tries it again.
 //
+// A dead letter holds its aggregate: later events with the same [Consumer.Key] are saved behind it, as followers. They are handled, in
+// order, once it is retried or deleted.
+//
 // # Batches
 //
 // By default, each event has a transaction of its own. With [Consumer.Batch], events that are waiting share one, which is several

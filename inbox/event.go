@@ -46,15 +46,17 @@ const (
 	ResultFailed Result = "failed"
 	// ResultDeadLetter means that the event is in the table dead_letters: it was just saved there, or its retry has failed.
 	ResultDeadLetter Result = "dead_letter"
+	// ResultFollower means that a dead letter holds the event's key. The event was saved behind it, and the handler wasn't called.
+	ResultFollower Result = "follower"
 )
 
 // Outcome describes one attempt at an event, for [Consumer.OnOutcome].
 type Outcome struct {
 	// Result says how the attempt has ended.
 	Result Result
-	// Event is the event of the attempt. If Postgres didn't get to record it, Source and Version are empty.
+	// Event is the event of the attempt.
 	Event Event
-	// Err is why the attempt has failed. It is nil for ResultHandled and ResultRepeat.
+	// Err is why the attempt has failed. It is nil unless the result is ResultFailed or ResultDeadLetter.
 	Err error
 	// Duration is how long the transaction took. All events of a batch have the same.
 	Duration time.Duration
@@ -81,7 +83,15 @@ func EventID(header nats.Header) string {
 
 // newEvent returns an event whose key is provisional. Its claim sets the key that the inbox has recorded.
 func newEvent(subject string, header nats.Header, data []byte) Event {
-	return Event{ID: EventID(header), Type: header.Get("ce-type"), Data: data, Header: header, Subject: subject}
+	return Event{
+		Source:  cmp.Or(header.Get("ce-source"), header.Get("Outbox-Origin-Id")),
+		ID:      EventID(header),
+		Version: header.Get("Outbox-Version"),
+		Type:    header.Get("ce-type"),
+		Data:    data,
+		Header:  header,
+		Subject: subject,
+	}
 }
 
 // formatHeader returns the headers as the SQL functions take them.
@@ -96,4 +106,14 @@ func formatHeader(header nats.Header) []byte {
 		}
 	}
 	return lines
+}
+
+// parseHeader is the reverse of formatHeader.
+func parseHeader(lines []byte) nats.Header {
+	header := nats.Header{}
+	for line := range strings.Lines(string(lines)) {
+		name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), ": ")
+		header.Add(name, value)
+	}
+	return header
 }

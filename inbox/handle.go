@@ -2,125 +2,159 @@ package inbox
 
 import (
 	"context"
-	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/inbox/internal/core"
 )
 
 // attempt is one transaction for one or more events.
 type attempt struct {
 	events []Event
-	// isNew says for each event whether the handler got it. It is valid only if err is nil.
-	isNew    []bool
+	// keys has the result of Consumer.Key for each event. A nil element stands for the default.
+	keys [][]byte
+	// results has that of each event's claim. It is valid only if err is nil.
+	results  []Result
 	duration time.Duration
 	err      error
 }
 
-// handleOldest makes one attempt at the oldest held messages. It acknowledges and removes them once their effects, or a dead letter,
-// are committed. If an event must be tried again later, it returns the delay.
-func (p *process) handleOldest(ctx context.Context, held *heldMessages) time.Duration {
-	batch := held.sorted[:min(p.batchSize, len(held.sorted))]
-	a := p.attemptBatch(ctx, batch)
-	p.batchSize = p.chooseBatchSize(a)
-	switch {
-	case a.err == nil:
-		p.reportSuccess(a)
-	case len(batch) > 1:
-		p.log.Info("a batch has failed: trying its events again, beginning with one", "events", len(batch), "error", a.err)
-		return 0
-	default:
-		if delay := p.handleFailure(ctx, batch[0], a); delay > 0 {
-			return delay
+func newAttempt(events ...Event) attempt {
+	return attempt{events: events, keys: make([][]byte, len(events)), results: make([]Result, len(events))}
+}
+
+// handle claims the events and calls the handler for the new ones, in one transaction.
+func (p *process) handle(ctx context.Context, batch []core.Message) {
+	link := p.link
+	p.begin(func() func() {
+		events := make([]Event, len(batch))
+		for i, m := range batch {
+			events[i] = newEvent(m.Subject, m.Header, m.Data)
 		}
-	}
-	for _, m := range batch {
-		_ = m.Ack() // if it is lost, the event comes again as a repeat
-		p.lastAcked = m.sequence.Stream
-	}
-	held.removeOldest(len(batch))
-	return 0
+		a := newAttempt(events...)
+		began := time.Now()
+		a.err = p.readKeys(a)
+		if a.err == nil {
+			a.err = p.runHandlerTransaction(ctx, func(ctx context.Context, tx pgx.Tx) error {
+				if err := p.claim(ctx, tx, link, batch, a); err != nil {
+					return err
+				}
+				return p.callHandler(ctx, tx, a.listNewEvents())
+			})
+		}
+		a.duration = time.Since(began)
+		return func() {
+			if a.err == nil {
+				p.reportSuccess(a)
+			} else {
+				p.failed = a
+			}
+			p.core.Handled(classifyFailure(a.err), a.duration)
+		}
+	})
 }
 
-// chooseBatchSize returns to one event after an error, which isolates its cause. It keeps transactions well below their timeout.
-func (p *process) chooseBatchSize(last attempt) int {
-	switch {
-	case last.err != nil:
-		return 1
-	case last.duration < p.timeout()/8:
-		return max(p.batchSize, min(2*len(last.events), p.Batch))
-	case last.duration > p.timeout()/2:
-		return max(len(last.events)/2, 1)
+// readKeys sets the attempt's order keys, if the user has a function for them.
+func (c *Consumer) readKeys(a attempt) (err error) {
+	if c.Key == nil {
+		return nil
 	}
-	return p.batchSize
+	defer recoverPanic(&err)
+	for i, e := range a.events {
+		a.keys[i] = []byte(c.Key(e))
+	}
+	return nil
 }
 
-// attemptBatch claims the events and calls the handler for the new ones, in one transaction.
-func (p *process) attemptBatch(ctx context.Context, batch []message) attempt {
-	a := attempt{events: make([]Event, len(batch)), isNew: make([]bool, len(batch))}
+// claim sets the attempt's results and the keys of its events, and saves the followers among them.
+func (p *process) claim(ctx context.Context, tx pgx.Tx, link link, batch []core.Message, a attempt) error {
+	var newestDelivery uint64
+	sequences := make([]int64, len(batch))
+	times := make([]int64, len(batch))
+	subjects := make([][]byte, len(batch))
 	headers := make([][]byte, len(batch))
 	for i, m := range batch {
-		a.events[i] = newEvent(m.Subject(), m.Headers(), m.Data())
-		headers[i] = formatHeader(m.Headers())
+		newestDelivery = max(newestDelivery, m.Delivery)
+		sequences[i] = int64(m.Sequence)
+		times[i] = m.StoredAt
+		subjects[i] = []byte(m.Subject)
+		headers[i] = formatHeader(m.Header)
 	}
-	began := time.Now()
-	a.err = p.runTransaction(ctx, func(ctx context.Context, tx pgx.Tx) error {
-		return p.claimAndHandle(ctx, tx, a, p.qualify("inbox_claim_all")+`($1, $2)`, p.Name, headers)
-	})
-	a.duration = time.Since(began)
-	return a
-}
-
-// claimAndHandle sets the keys of the attempt's events, and calls the handler for the new ones. claim is the call of an SQL function
-// that returns a row for each event.
-func (p *process) claimAndHandle(ctx context.Context, tx pgx.Tx, a attempt, claim string, args ...any) error {
-	rows, err := tx.Query(ctx, `select is_new, source, event_id, version from `+claim, args...)
-	if err != nil {
-		return p.explain(err)
-	}
+	args := []any{p.Name, link.durableID, link.instance, newestDelivery, sequences, times, subjects, headers, a.keys}
+	rows, _ := tx.Query(ctx, `select result, source, event_id, version from `+p.formatCall("inbox_claim_messages", len(args)), args...)
 	defer rows.Close()
-	newEvents := make([]Event, 0, len(a.events))
 	for i := 0; rows.Next(); i++ {
 		e := &a.events[i]
-		if err := rows.Scan(&a.isNew[i], &e.Source, &e.ID, &e.Version); err != nil {
+		if err := rows.Scan((*string)(&a.results[i]), &e.Source, &e.ID, &e.Version); err != nil {
 			return err
-		}
-		if a.isNew[i] {
-			newEvents = append(newEvents, *e)
 		}
 	}
 	if err := rows.Err(); err != nil {
 		return p.explain(err)
 	}
-	return p.callHandler(ctx, tx, newEvents)
+	for i, m := range batch {
+		if a.results[i] != ResultFollower {
+			continue
+		}
+		isNew, err := p.saveLetter(ctx, tx, link, m, a.keys[i], nil)
+		if err != nil {
+			return err
+		}
+		if !isNew {
+			a.results[i] = ResultRepeat
+		}
+	}
+	return nil
+}
+
+func (a attempt) listNewEvents() []Event {
+	events := make([]Event, 0, len(a.events))
+	for i, e := range a.events {
+		if a.results[i] == ResultHandled {
+			events = append(events, e)
+		}
+	}
+	return events
 }
 
 func (p *process) reportSuccess(a attempt) {
 	for i, e := range a.events {
-		result := ResultRepeat
-		if a.isNew[i] {
-			result = ResultHandled
+		if a.results[i] == ResultFollower {
+			p.logRarely(slog.LevelWarn, "saving events behind a dead letter with their key: retry or delete that one to release them")
 		}
-		p.report(Outcome{Result: result, Event: e, Duration: a.duration})
+		p.report(Outcome{Result: a.results[i], Event: e, Duration: a.duration})
 	}
 }
 
-// handleFailure saves a dead letter if waiting won't help, and then returns 0. Otherwise it returns the delay before the next attempt.
-func (p *process) handleFailure(ctx context.Context, m message, a attempt) time.Duration {
-	outcome := Outcome{Result: ResultFailed, Event: a.events[0], Err: a.err, Duration: a.duration}
-	p.failures.add(m.sequence.Stream, a.err)
-	if isMalformed(a.err) || p.failures.isHopeless() {
-		err := p.saveDeadLetter(ctx, m, a.err)
+func (p *process) reportFailure(result Result, a attempt) {
+	p.report(Outcome{Result: result, Event: a.events[0], Err: a.err, Duration: a.duration})
+}
+
+// offer asks the database about messages of other subjects, up to the first that isn't dropped.
+func (p *process) offer(ctx context.Context, messages []core.Message) {
+	link := p.link
+	p.begin(func() func() {
+		dropped := 0
+		var verdict core.Verdict
+		err := p.runOwnTransaction(ctx, p.timeout(), func(ctx context.Context, tx pgx.Tx) error {
+			for _, m := range messages {
+				err := p.callFunction(ctx, tx, (*string)(&verdict), "inbox_offer",
+					p.Name, link.durableID, link.instance, m.Delivery, m.Sequence, m.StoredAt, []byte(m.Subject), formatHeader(m.Header), m.Data)
+				if err != nil || verdict != core.Dropped {
+					return err
+				}
+				dropped++
+			}
+			return nil
+		})
 		if err == nil {
-			p.log.Error("never handled: see the table dead_letters", "event", outcome.Event.ID, "subject", m.Subject(), "error", a.err)
-			outcome.Result = ResultDeadLetter
-			p.report(outcome)
-			return 0
+			return func() { p.core.Offered(dropped, verdict) }
 		}
-		outcome.Err = fmt.Errorf("%w; and its dead letter can't be saved: %w", a.err, err)
-	}
-	delay := p.failures.delay()
-	p.log.Warn("not handled yet", "event", outcome.Event.ID, "again_in", delay, "error", outcome.Err)
-	p.report(outcome)
-	return delay
+		return func() {
+			p.logRarely(slog.LevelWarn, "waiting for Postgres", "error", err)
+			p.core.Offered(0, core.Unknown)
+		}
+	})
 }

@@ -16,7 +16,10 @@ import (
 var installSQL string
 
 // sqlVersion is the oldest version of inbox.sql that this package works with.
-const sqlVersion = 1
+const sqlVersion = 2
+
+// poolerAdvice is for errors about prepared statements.
+const poolerAdvice = "behind PgBouncer, set its max_prepared_statements, or add default_query_exec_mode=cache_describe to the URL"
 
 // Install creates or upgrades the inbox's tables and functions, by running the file inbox.sql of this module. Existing tables keep
 // their rows. A migration tool can run that file instead.
@@ -38,6 +41,9 @@ func Install(ctx context.Context, db *pgxpool.Pool, schema string) error {
 	if hasCode(err, codeInsufficientPrivilege) {
 		return fmt.Errorf("install the inbox: %w: install it once as the database's owner", err)
 	}
+	if hasCode(err, codeDuplicateStatement, codeUndefinedStatement) {
+		return fmt.Errorf("install the inbox: %w: %s", err, poolerAdvice)
+	}
 	if err != nil {
 		return fmt.Errorf("install the inbox: %w", err)
 	}
@@ -54,8 +60,12 @@ const (
 	codeInFailedTransaction   = "25P02"
 	codeCheckViolation        = "23514"
 	codeSequenceExhausted     = "2200H"
-	// codeUnusableID is raised by inbox.sql.
+	codeQueryCanceled         = "57014"
+	codeDuplicateStatement    = "42P05"
+	codeUndefinedStatement    = "26000"
+	// These are raised by inbox.sql.
 	codeUnusableID = "22I01"
+	codeUnlinked   = "55I01"
 )
 
 func hasCode(err error, codes ...string) bool {
@@ -63,19 +73,17 @@ func hasCode(err error, codes ...string) bool {
 	return isFromPostgres && slices.Contains(codes, pgErr.Code)
 }
 
-// checkSQL returns an error if the inbox's SQL is missing or too old. An outage is left to the next statement.
+// checkSQL returns a fatalError if the inbox's SQL is missing or too old.
 func (c *Consumer) checkSQL(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, c.timeout())
-	defer cancel()
 	var version int
-	err := c.DB.QueryRow(ctx, `select `+c.qualify("inbox_version")+`()`).Scan(&version)
+	err := c.queryRow(ctx, &version, "inbox_version")
 	switch {
 	case hasCode(err, codeUndefinedFunction, codeUndefinedSchema):
-		return fmt.Errorf("the inbox's SQL is not installed: %s", c.adviseInstall())
+		return fatalError{fmt.Errorf("the inbox's SQL is not installed: %s", c.adviseInstall())}
 	case err == nil && version < sqlVersion:
-		return fmt.Errorf("the inbox's SQL has version %d, and this library needs %d: %s", version, sqlVersion, c.adviseInstall())
+		return fatalError{fmt.Errorf("the inbox's SQL has version %d, and this library needs %d: %s", version, sqlVersion, c.adviseInstall())}
 	}
-	return nil
+	return err
 }
 
 // explain adds the remedy to an error from one of the inbox's functions. It returns nil for nil.
@@ -84,8 +92,10 @@ func (c *Consumer) explain(err error) error {
 	case hasCode(err, codeUndefinedFunction, codeUndefinedSchema, codeUndefinedTable):
 		return fmt.Errorf("%w: %s", err, c.adviseInstall())
 	case hasCode(err, codeInsufficientPrivilege):
-		return fmt.Errorf("%w: the role needs USAGE on the inbox's schema; SELECT, INSERT and UPDATE on inbox, inbox_leases and dead_letters; "+
-			"and DELETE on dead_letters", err)
+		return fmt.Errorf("%w: the role needs USAGE on the inbox's schema; SELECT, INSERT and UPDATE on inbox, inbox_leases, inbox_durables, "+
+			"inbox_subjects, inbox_announcements, inbox_places and dead_letters; and DELETE on the last three", err)
+	case hasCode(err, codeDuplicateStatement, codeUndefinedStatement):
+		return fmt.Errorf("%w: %s", err, poolerAdvice)
 	}
 	return err
 }

@@ -1,135 +1,187 @@
 package inbox
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
-	"fmt"
 	"log/slog"
 	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/inbox/internal/core"
 )
 
-const (
-	// checkInterval is how often a process checks the durable consumer and the SQL, and looks for dead letters to retry.
-	checkInterval = 5 * time.Second
-	// leaseDuration is how long other processes wait after a busy one has died.
-	leaseDuration = 3 * time.Second
-	// leasePollInterval is how often a process asks for the lease while another has it.
-	leasePollInterval = 250 * time.Millisecond
-	// outagePause is the delay after a server hasn't answered.
-	outagePause = time.Second
-)
+// leaveTimeout limits each step of a stop that only saves other processes some time.
+const leaveTimeout = time.Second
 
-// process is the state of one call of Run. Only Run's goroutine uses it.
+// process is the state of one call of Run. It carries out the core's actions, and reports their results.
 //
-// Two processes that pull at once break each other's proof of order, and so hold each other up. A lease in Postgres makes that rare.
-// A process needs the lease to start pulling, and renews it while messages arrive. An idle process keeps pulling, but lets the lease
-// expire, so that it writes nothing. Several idle processes can therefore pull at once.
+// Each action that waits for a server runs in a goroutine of its own: see begin. Only Run's goroutine uses the fields after results.
 type process struct {
 	*Consumer
-	log     *slog.Logger
-	nc      *nats.Conn
-	durable jetstream.Consumer
-	// id is the name under which this process holds the lease.
-	id string
-	// batchSize is the most events in the next transaction.
-	batchSize int
-	failures  failureStreak
-	nextCheck time.Time
-	// lastAcked is the stream's sequence of the message that this process has acknowledged last.
-	lastAcked uint64
+	log *slog.Logger
+	api streamAPI
+	// id is the name under which this process holds the lease, and announces its subjects.
+	id   string
+	core *core.Process
+	// results has functions that Run's goroutine calls. Only they may call the core's methods for other goroutines.
+	results chan func()
+
+	// running counts the goroutines that haven't sent their result yet.
+	running int
+	link    link
+	// subscription is that of the current pull. arrivals has its messages, and outlives it until they are drained.
+	subscription *nats.Subscription
+	arrivals     chan *nats.Msg
+	reconnects   uint64
+	// failed is the last attempt that has failed.
+	failed attempt
+	// checkErr is why the last check has failed.
+	checkErr error
+	// err is the result of Run.
+	err      error
+	loggedAt map[string]time.Time
 }
 
-func newProcess(c *Consumer, nc *nats.Conn, durable jetstream.Consumer) *process {
-	return &process{Consumer: c, log: c.logger(), nc: nc, durable: durable, id: rand.Text(), batchSize: 1}
+func newProcess(c *Consumer, js jetstream.JetStream) *process {
+	return &process{
+		Consumer:   c,
+		log:        c.logger(),
+		api:        newStreamAPI(js, c.Stream, c.durableName()),
+		id:         rand.Text(),
+		core:       core.New(core.Config{Batch: max(c.Batch, 1), Timeout: c.timeout()}),
+		results:    make(chan func(), 1),
+		reconnects: js.Conn().Stats().Reconnects,
+		loggedAt:   map[string]time.Time{},
+	}
 }
 
 func (p *process) run(ctx context.Context) error {
-	if err := p.checkIfDue(ctx); err != nil {
-		return err
-	}
-	p.log.Info("consuming")
-	defer p.leave(context.WithoutCancel(ctx))
-	for ctx.Err() == nil {
-		delay, err := p.pullIfLeased(ctx)
-		if err == nil {
-			err = p.pause(ctx, delay)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// pullIfLeased takes a turn if it gets the lease. It returns how long to wait before the next try.
-func (p *process) pullIfLeased(ctx context.Context) (time.Duration, error) {
-	hasLease, err := p.takeLease(ctx, leaseDuration)
-	switch {
-	case err != nil && ctx.Err() == nil:
-		p.log.Warn("waiting for Postgres", "error", err)
-		return outagePause, nil
-	case !hasLease:
-		return leasePollInterval, nil
-	}
-	return p.takeTurn(ctx)
-}
-
-// pause waits, and meanwhile makes the checks that fall due.
-func (p *process) pause(ctx context.Context, delay time.Duration) error {
-	end := time.After(delay)
-	for {
-		if err := p.checkIfDue(ctx); err != nil {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-end:
-			return nil
-		case <-time.After(time.Until(p.nextCheck)):
-		}
-	}
-}
-
-// checkIfDue checks the durable consumer and the SQL, and retries dead letters, once per checkInterval.
-// It returns an error if a restart is needed.
-func (p *process) checkIfDue(ctx context.Context) error {
-	if time.Now().Before(p.nextCheck) {
-		return nil
-	}
-	info, err := p.readDurable(ctx)
-	if err != nil {
-		return err
-	}
-	if info != nil && info.Paused {
-		p.log.Warn("the durable consumer is paused")
-	}
-	if err := p.checkSQL(ctx); err != nil {
-		return err
-	}
-	p.retryDeadLetters(ctx)
-	p.nextCheck = time.Now().Add(checkInterval)
-	return nil
-}
-
-// takeLease takes or renews the lease, and reports whether this process has it.
-func (p *process) takeLease(ctx context.Context, duration time.Duration) (hasLease bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, p.timeout())
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	// The creation time distinguishes durable consumers that have the same name in different NATS accounts, and share a database.
-	info := p.durable.CachedInfo()
-	key := fmt.Sprintf("%s/%s/%d", info.Stream, info.Name, info.Created.Unix())
-	err = p.DB.QueryRow(ctx, `select `+p.qualify("inbox_lease")+`($1, $2, $3)`, key, p.id, duration.Milliseconds()).Scan(&hasLease)
-	return hasLease, p.explain(err)
+	connected := p.api.nc.StatusChanged(nats.CONNECTED)
+	defer p.api.nc.RemoveStatusListener(connected)
+	began := time.Now()
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	stopped := ctx.Done()
+	for {
+		actions, wakeAt := p.core.Decide()
+		for _, action := range actions {
+			p.perform(ctx, action)
+		}
+		if p.core.IsDone() {
+			break
+		}
+		timer.Reset(wakeAt - time.Since(began))
+		report := func() {}
+		select {
+		case report = <-p.results:
+		case msg := <-p.arrivals:
+			report = func() { p.receive(msg) }
+		case <-stopped:
+			stopped = nil
+			report = p.core.Stop
+		case <-connected:
+		case <-timer.C:
+		}
+		p.core.SetTime(time.Since(began))
+		p.noteReconnect()
+		report()
+		p.receiveWaiting()
+	}
+	cancel()
+	for p.running > 0 {
+		(<-p.results)()
+	}
+	p.leave(context.WithoutCancel(ctx))
+	return p.err
+}
+
+// perform doesn't wait for a server. A transaction with an event finishes even if ctx ends.
+func (p *process) perform(ctx context.Context, action core.Action) {
+	switch action := action.(type) {
+	case core.Check:
+		p.check(ctx, action)
+	case core.Inspect:
+		p.inspect(ctx)
+	case core.Lease:
+		p.lease(ctx, action.Duration)
+	case core.Pull:
+		p.pull(action)
+	case core.EndPull:
+		p.endPull()
+	case core.Handle:
+		p.handle(context.WithoutCancel(ctx), action.Messages)
+	case core.Save:
+		p.saveDeadLetter(context.WithoutCancel(ctx), action.Message)
+	case core.Offer:
+		p.offer(context.WithoutCancel(ctx), action.Messages)
+	case core.Retry:
+		p.retryDeadLetter(context.WithoutCancel(ctx))
+	case core.Ack:
+		p.api.answer(action.Messages, answerAck)
+	case core.Extend:
+		p.api.answer(action.Messages, answerInProgress)
+	case core.GiveBack:
+		p.api.answer(action.Messages, answerNak)
+	case core.Split:
+		p.log.Info("a batch has failed: trying its events again, beginning with one", "events", len(p.failed.events), "error", p.failed.err)
+	case core.Postpone:
+		p.log.Warn("not handled yet", "event", p.failed.events[0].ID, "again_in", action.Delay, "error", p.failed.err)
+		p.reportFailure(ResultFailed, p.failed)
+	case core.Explain:
+		p.explainWait(action.Cause)
+	case core.GiveUp:
+		p.fail(p.checkErr)
+	}
+}
+
+// begin runs a task in a new goroutine. Run's goroutine then calls the function that the task returns.
+func (p *process) begin(task func() (report func())) {
+	p.running++
+	go func() {
+		report := task()
+		p.results <- func() {
+			p.running--
+			report()
+		}
+	}()
+}
+
+// fail stops the process, and makes Run return the error.
+func (p *process) fail(err error) {
+	p.err = cmp.Or(p.err, err)
+	p.core.Stop()
+}
+
+func (p *process) lease(ctx context.Context, duration time.Duration) {
+	key := p.link.leaseKey
+	p.begin(func() func() {
+		var hasLease bool
+		err := p.queryRow(ctx, &hasLease, "inbox_lease", key, p.id, duration.Milliseconds())
+		if err == nil {
+			return func() { p.core.Leased(hasLease) }
+		}
+		return func() {
+			if ctx.Err() == nil {
+				p.logRarely(slog.LevelWarn, "waiting for Postgres", "error", err)
+			}
+			p.core.LeaseFailed()
+		}
+	})
 }
 
 // leave lets another process take over at once. If that fails, the other one waits for the lease and for AckWait.
 func (p *process) leave(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, outagePause)
+	if p.link.durableID == "" {
+		return
+	}
+	_ = p.api.nc.FlushTimeout(leaveTimeout) // the last acks are still in the connection's buffer
+	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
-	_ = p.nc.FlushWithContext(ctx) // the last acks are still in the connection's buffer
-	_, _ = p.takeLease(ctx, 0)
+	_ = p.queryRow(ctx, nil, "inbox_lease", p.link.leaseKey, p.id, 0)
+	_ = p.queryRow(ctx, nil, "inbox_announce", p.link.durableID, p.id, []string{})
 }

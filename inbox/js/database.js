@@ -1,5 +1,40 @@
 /** @import { Pool, PoolClient } from 'pg' */
 
+const ignore = () => {}
+
+/**
+ * Returns the result of a promise, or rejects after the timeout.
+ * @template R
+ * @param {Promise<R>} promise
+ * @param {number | undefined} timeoutMillis
+ * @param {() => string} describeTimeout
+ * @returns {Promise<R>}
+ */
+function limitTime(promise, timeoutMillis, describeTimeout) {
+  if (!timeoutMillis) return promise
+  return new Promise((resolve, reject) => {
+    const timer = setTimeout(() => reject(new Error(describeTimeout())), timeoutMillis)
+    promise.then(resolve, reject).finally(() => clearTimeout(timer))
+  })
+}
+
+/**
+ * Takes a connection from the pool. That wait has a timeout of its own, so that a busy pool doesn't use up a handler's time.
+ * @param {Pool} db
+ * @param {number | undefined} timeoutMillis
+ */
+async function acquire(db, timeoutMillis) {
+  const connecting = db.connect()
+  try {
+    return await limitTime(connecting, timeoutMillis, () => db.waitingCount > 0
+      ? `all ${db.totalCount} connections of the pool were in use for ${timeoutMillis} ms: raise its option max`
+      : `can't connect to Postgres within ${timeoutMillis} ms`)
+  } catch (err) {
+    connecting.then((connection) => connection.release(), ignore)
+    throw err
+  }
+}
+
 /**
  * Runs work on a connection of the pool. After an error or the timeout, it closes that connection. That rolls back, even if Postgres
  * doesn't answer, and makes each later query of work fail.
@@ -9,30 +44,19 @@
  * @param {(connection: PoolClient) => Promise<R>} work
  * @returns {Promise<R>}
  */
-export async function useConnection(db, timeoutMillis, work) {
-  /** @type {NodeJS.Timeout | undefined} */
-  let timer
-  /** @type {Promise<never>} */
-  const timeout = new Promise((_, reject) => {
-    if (timeoutMillis) timer = setTimeout(() => reject(new Error(`timeout after ${timeoutMillis} ms`)), timeoutMillis)
-  })
-  const ignore = () => {}
-  const connecting = db.connect().then((connection) => {
-    const { release } = connection // the pool sets a new one at each use
-    connection.release = ignore // some query builders call it after each query
-    return { connection, release }
-  })
+async function useConnection(db, timeoutMillis, work) {
+  const connection = await acquire(db, timeoutMillis)
+  connection.on('error', ignore) // without a listener, a lost connection ends the process. The next query fails instead
   try {
-    const { connection, release } = await Promise.race([connecting, timeout])
-    connection.on('error', ignore) // without a listener, a lost connection ends the process. The next query fails instead
-    const result = await Promise.race([work(connection), timeout])
+    const result = await limitTime(work(connection), timeoutMillis, () => `timeout after ${timeoutMillis} ms`)
     connection.off('error', ignore)
-    release()
+    connection.release()
     return result
   } catch (err) {
-    connecting.then(({ release }) => release(true), ignore)
+    connection.release(true)
     throw err
-  } finally {
-    clearTimeout(timer)
   }
 }
+
+exports.limitTime = limitTime
+exports.useConnection = useConnection

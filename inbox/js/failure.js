@@ -1,67 +1,57 @@
-// How many times in a row Postgres must reject an event's values before the event becomes a dead letter.
-const maxRejections = 5
-// A failed event is tried again after the first delay. The delay doubles up to the maximum.
-const firstDelayMillis = 100
-const maxDelayMillis = 60_000
+/** @import { Failure } from './core/types.js' */
 
-export const transactionEnded = 'the handler must not end its transaction, or ignore the error of a query'
+const transactionEnded = 'the handler must not end its transaction, or ignore the error of a query'
 
-export class Malformed extends Error {}
+class Malformed extends Error {}
 
-// FailureStreak counts the consecutive failures of one message that were of the same kind: rejections, or other errors.
-// JetStream's count of deliveries can't be used for that, since an outage raises it, too.
-export class FailureStreak {
-  #sequence = 0
-  #isRejection = false
-  #count = 0
+// FatalError is an error that waiting won't end.
+class FatalError extends Error {}
 
-  /**
-   * @param {number} sequence
-   * @param {unknown} cause
-   */
-  add(sequence, cause) {
-    const isSameKind = sequence === this.#sequence && isRejection(cause) === this.#isRejection
-    this.#count = isSameKind ? this.#count + 1 : 1
-    this.#sequence = sequence
-    this.#isRejection = isRejection(cause)
+// These SQLSTATEs are raised by inbox.sql.
+const unusableID = '22I01'
+const unlinked = '55I01'
+
+/**
+ * Returns an error and its chain of causes. It goes by the fields: instanceof fails in Jest, and if a project has two copies of pg.
+ * @param {unknown} err
+ * @returns {Record<string, unknown>[]}
+ */
+function listCauses(err) {
+  /** @type {Set<Record<string, unknown>>} */
+  const causes = new Set()
+  let next = /** @type {Record<string, unknown> | null | undefined} */ (err)
+  while (typeof next === 'object' && next !== null && !causes.has(next)) {
+    causes.add(next)
+    next = /** @type {typeof next} */ (next.cause)
   }
-
-  get isHopeless() {
-    return this.#isRejection && this.#count >= maxRejections
-  }
-
-  get delayMillis() {
-    return Math.min(firstDelayMillis * 2 ** (this.#count - 1), maxDelayMillis)
-  }
+  return [...causes]
 }
 
 /**
- * Returns the error of Postgres that is err or one of its causes, since an ORM can wrap it. It goes by the fields: instanceof fails
- * if a project has two copies of pg.
+ * Returns the error of Postgres that is err or one of its causes, since an ORM can wrap it.
  * @param {unknown} err
- * @returns {{ code?: unknown, constraint?: unknown } | undefined}
  */
-export function findPostgresError(err) {
-  if (!(err instanceof Error)) return undefined
-  return 'severity' in err && 'code' in err ? err : findPostgresError(err.cause)
+function findPostgresError(err) {
+  return listCauses(err).find((cause) => 'severity' in cause && 'code' in cause)
 }
 
 /**
  * @param {unknown} err
  * @param {string[]} codes SQLSTATEs
  */
-export function hasCode(err, ...codes) {
+function hasCode(err, ...codes) {
   return codes.includes(String(findPostgresError(err)?.code))
 }
 
 /**
- * Reports whether the handler or the claim has said that the event can never be handled.
+ * Says why an attempt has failed.
  * @param {unknown} err
- * @returns {boolean}
+ * @returns {Failure}
  */
-export function isMalformed(err) {
-  const unusableID = '22I01' // inbox.sql raises it
-  return err instanceof Malformed || hasCode(err, unusableID) || (err instanceof Error && isMalformed(err.cause))
+function classifyFailure(err) {
+  if (hasCode(err, unlinked)) return 'unlinked'
+  if (listCauses(err).some((cause) => cause instanceof Malformed) || hasCode(err, unusableID)) return 'malformed'
+  return isRejection(err) ? 'rejected' : 'transient'
 }
 
 // Matches the SQLSTATEs of invalid data, of violated constraints, and of values that are too large.
@@ -72,16 +62,21 @@ const rejectionCodes = /^(22|23|54)/
  * @param {unknown} err
  */
 function isRejection(err) {
-  const { code, constraint } = findPostgresError(err) ?? {}
+  const { code, constraint, routine } = findPostgresError(err) ?? {}
+  if (routine === 'pq_getmsgend') return true // the text of the statement has a NUL
   const lacksPartition = code === '23514' && !constraint
   const isSequenceExhausted = code === '2200H'
   return rejectionCodes.test(String(code)) && !lacksPartition && !isSequenceExhausted
 }
 
-/**
- * @param {unknown} err
- * @returns {string}
- */
-export function describeError(err) {
-  return err instanceof Error && err.cause ? `${String(err)}: ${describeError(err.cause)}` : String(err)
+/** @param {unknown} err */
+function describeError(err) {
+  return listCauses(err).map(String).join(': ') || String(err)
 }
+
+exports.classifyFailure = classifyFailure
+exports.describeError = describeError
+exports.FatalError = FatalError
+exports.hasCode = hasCode
+exports.Malformed = Malformed
+exports.transactionEnded = transactionEnded

@@ -1,14 +1,13 @@
+// The package is CommonJS, which both require and import can load.
 /** @import * as API from './types.js' */
-import { openDurable } from './durable.js'
-import { Process } from './process.js'
-import { Settings } from './settings.js'
-
-export { Malformed } from './failure.js'
-export { install } from './install.js'
+const { Malformed } = require('./failure.js')
+const { install } = require('./install.js')
+const { Process } = require('./process.js')
+const { Settings } = require('./settings.js')
 
 /** @type {typeof API.consume} */
-export const consume = async (nc, inbox, signal) => {
-  const settings = new Settings(inbox)
-  const durable = await openDurable(nc, settings)
-  await new Process(nc, durable, await durable.info(true), settings, signal).run()
-}
+const consume = async (nc, inbox, signal) => new Process(nc, new Settings(inbox), signal).run()
+
+exports.consume = consume
+exports.install = install
+exports.Malformed = Malformed

@@ -1,11 +1,11 @@
 /** @import * as API from './types.js' */
 /** @import { Settings } from './settings.js' */
-import { readFile } from 'node:fs/promises'
-import { useConnection } from './database.js'
-import { hasCode } from './failure.js'
+const { useConnection } = require('./database.js')
+const { FatalError, hasCode } = require('./failure.js')
+const { installSQL } = require('./sql.js')
 
 // The oldest version of inbox.sql that this package works with.
-const sqlVersion = 1
+const sqlVersion = 2
 
 // SQLSTATEs
 const undefinedFunction = '42883'
@@ -14,15 +14,14 @@ const undefinedSchema = '3F000'
 const insufficientPrivilege = '42501'
 
 /** @type {typeof API.install} */
-export const install = async (db, schema = '') => {
-  const sql = await readFile(new URL('../inbox.sql', import.meta.url), 'utf8')
+const install = async (db, schema = '') => {
   try {
     // There is no timeout, since an index of a large table takes a while.
     await useConnection(db, undefined, async (tx) => {
       // Read committed lets this transaction see an installation that another process commits while this one waits for the lock.
       await tx.query('begin isolation level read committed')
       await tx.query("select set_config('inbox.schema', $1, true)", [schema])
-      await tx.query(sql)
+      await tx.query(installSQL)
       await tx.query('commit')
     })
   } catch (err) {
@@ -31,21 +30,26 @@ export const install = async (db, schema = '') => {
 }
 
 /**
- * Throws if the inbox's SQL is missing or too old. An outage is left to the next statement.
+ * Throws a FatalError if the inbox's SQL is missing or too old.
  * @template T
  * @param {Settings<T>} settings
  */
-export async function checkSQL(settings) {
-  let version = sqlVersion
-  try {
-    const { rows } = await useConnection(settings.inbox.db, settings.timeoutMillis, (db) => db.query(`select ${settings.qualify('inbox_version')}() as version`))
-    version = Number(rows[0].version)
-  } catch (err) {
-    if (hasCode(err, undefinedFunction, undefinedSchema)) throw new Error(`the inbox's SQL is not installed: ${adviseInstall(settings.inbox.schema)}`)
-  }
-  if (version < sqlVersion) {
-    throw new Error(`the inbox's SQL has version ${version}, and this library needs ${sqlVersion}: ${adviseInstall(settings.inbox.schema)}`)
-  }
+async function checkSQL(settings) {
+  const { db, schema } = settings.inbox
+  const sql = `select ${settings.qualify('inbox_version')}() as version`
+  const { rows } = await useConnection(db, settings.timeoutMillis, (connection) => connection.query(sql)).catch((/** @type {unknown} */ err) => {
+    throw isUninstalled(err) ? new FatalError(`the inbox's SQL is not installed: ${adviseInstall(schema)}`) : explain(err, schema)
+  })
+  const version = Number(rows[0].version)
+  if (version < sqlVersion) throw new FatalError(`the inbox's SQL has version ${version}, and this library needs ${sqlVersion}: ${adviseInstall(schema)}`)
+}
+
+/**
+ * Reports whether an error from one of the inbox's functions says that a part of the inbox is missing.
+ * @param {unknown} err
+ */
+function isUninstalled(err) {
+  return hasCode(err, undefinedFunction, undefinedSchema, undefinedTable)
 }
 
 /**
@@ -53,11 +57,11 @@ export async function checkSQL(settings) {
  * @param {unknown} err
  * @param {string | undefined} schema
  */
-export function explain(err, schema) {
-  if (hasCode(err, undefinedFunction, undefinedSchema, undefinedTable)) return new Error(adviseInstall(schema), { cause: err })
+function explain(err, schema) {
+  if (isUninstalled(err)) return new Error(adviseInstall(schema), { cause: err })
   if (!hasCode(err, insufficientPrivilege)) return err
-  return new Error("the role needs USAGE on the inbox's schema; SELECT, INSERT and UPDATE on inbox, inbox_leases and dead_letters; " +
-    'and DELETE on dead_letters', { cause: err })
+  return new Error("the role needs USAGE on the inbox's schema; SELECT, INSERT and UPDATE on inbox, inbox_leases, inbox_durables, " +
+    'inbox_subjects, inbox_announcements, inbox_places and dead_letters; and DELETE on the last three', { cause: err })
 }
 
 /** @param {string | undefined} schema */
@@ -65,3 +69,8 @@ function adviseInstall(schema) {
   if (!schema) return "as the database's owner, call install(db), or run this package's inbox.sql"
   return `as the database's owner, call install(db, ${JSON.stringify(schema)}), or run this package's inbox.sql with the setting inbox.schema`
 }
+
+exports.checkSQL = checkSQL
+exports.explain = explain
+exports.install = install
+exports.isUninstalled = isUninstalled

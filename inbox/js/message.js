@@ -1,52 +1,63 @@
-/** @import { JsMsg } from '@nats-io/jetstream' */
-/** @import { Event, Outcome } from './types.js' */
-import { Malformed } from './failure.js'
-import { findRawHeaders } from './internals.js'
+/** @import { Msg } from '@nats-io/transport-node' */
+/** @import { Message } from './core/types.js' */
+/** @import { Outcome } from './types.js' */
+const { FatalError } = require('./failure.js')
 
 /**
- * A message from the stream or from a dead letter. Its payload isn't parsed yet, and its claim sets the key.
- * @typedef {{ event: Outcome['event'], payload: Uint8Array }} Message
+ * Reads a delivery. Its reply subject is $JS.ACK.stream.durable.count.sequence.delivery.time.pending. Newer servers can put a domain
+ * and an account before the stream.
+ * @param {Msg} msg
+ * @returns {Message | undefined} undefined if it isn't from JetStream
  */
-
-const decoder = new TextDecoder()
-
-/**
- * @param {string} subject
- * @param {Record<string, string[] | undefined>} header
- * @param {Uint8Array} payload
- * @returns {Message}
- */
-export function newMessage(subject, header, payload) {
-  const get = (/** @type {string} */ name) => header[name]?.[0] ?? ''
-  return { event: { source: '', id: get('ce-id'), version: '', type: get('ce-type'), traceparent: get('traceparent'), header, subject }, payload }
+function toMessage(msg) {
+  const oldLength = 9
+  const reply = msg.reply ?? ''
+  const tokens = reply.split('.')
+  if (tokens.length < oldLength) return undefined
+  const [sequence, delivery, storedAt] = tokens.slice(tokens.length > oldLength ? 7 : 5)
+  const payload = Buffer.from(msg.data.buffer, msg.data.byteOffset, msg.data.byteLength)
+  return { sequence: Number(sequence), delivery: Number(delivery), storedAt, subject: msg.subject, reply, headers: readHeaders(msg), payload }
 }
 
 /**
- * @template T
- * @param {Message} message
- * @returns {Event<T>}
+ * Returns the headers as the SQL functions take them. It reads private fields of nats.js, since msg.headers trims values, replaces bytes
+ * that aren't UTF-8, and throws at some names.
+ * @param {Msg} msg
  */
-export function parseEvent({ event, payload }) {
-  try {
-    return { ...event, data: JSON.parse(decoder.decode(payload)) }
-  } catch (err) {
-    throw new Malformed(String(err))
-  }
-}
-
-/**
- * Returns the headers as the SQL functions take them.
- * @param {JsMsg} msg
- * @returns {Buffer}
- */
-export function formatHeaders(msg) {
-  let lines = ''
-  for (const [name, values] of msg.headers ?? []) {
-    for (const value of values) lines += `${name}: ${value}\n`
-  }
-  const raw = lines.includes('\uFFFD') && findRawHeaders(msg)
-  if (!raw) return Buffer.from(lines)
+function readHeaders(msg) {
+  const { _rdata: bytes, _msg: args } = /** @type {{ _rdata?: Uint8Array, _msg?: { hdr?: number } }} */ (msg)
+  if (args?.hdr === undefined) throw new FatalError("this version of nats.js hides a message's bytes: install @nats-io/transport-node 3.4")
+  if (!bytes || args.hdr <= 0) return Buffer.alloc(0)
   // In latin1, each byte is one character. The first line has the protocol's version.
-  const rawLines = raw.toString('latin1').split('\r\n').slice(1).map((line) => line.replace(/:[ \t]*/, ': '))
-  return Buffer.from(rawLines.join('\n'), 'latin1')
+  const [, ...lines] = Buffer.from(bytes.buffer, bytes.byteOffset, args.hdr).toString('latin1').split(/\r?\n/)
+  return Buffer.from(lines.filter((line) => line.indexOf(':') > 0).map((line) => `${line.replace(/:[ \t]*/, ': ')}\n`).join(''), 'latin1')
 }
+
+/**
+ * Returns an event without its payload. Its key is provisional: the claim sets the one that the inbox has recorded.
+ * @param {string} subject
+ * @param {Buffer} headers
+ * @returns {Outcome['event']}
+ */
+function newEvent(subject, headers) {
+  /** @type {Map<string, string[]>} */
+  const values = new Map()
+  for (const line of headers.toString().split('\n').slice(0, -1)) {
+    const end = line.indexOf(': ')
+    const name = line.slice(0, end)
+    values.set(name, [...values.get(name) ?? [], line.slice(end + 2)])
+  }
+  const get = (/** @type {string} */ name) => values.get(name)?.[0] ?? ''
+  return {
+    source: get('ce-source') || get('Outbox-Origin-Id'),
+    id: get('ce-id'),
+    version: get('Outbox-Version'),
+    type: get('ce-type'),
+    traceparent: get('traceparent'),
+    header: Object.fromEntries(values),
+    subject,
+  }
+}
+
+exports.newEvent = newEvent
+exports.toMessage = toMessage

@@ -1,155 +1,266 @@
-/** @import { Consumer, ConsumerInfo } from '@nats-io/jetstream' */
 /** @import { NatsConnection } from '@nats-io/transport-node' */
+/** @import { Action, Check } from './core/types.js' */
+/** @import { Info, Link, Ready, Report } from './internal.js' */
 /** @import { Settings } from './settings.js' */
-import { randomUUID } from 'node:crypto'
-import { setTimeout as sleep } from 'node:timers/promises'
-import { useConnection } from './database.js'
-import { isMissing } from './durable.js'
-import { describeError } from './failure.js'
-import { Handler } from './handler.js'
-import { checkSQL, explain } from './install.js'
-import { Turn } from './turn.js'
+const { randomUUID } = require('node:crypto')
+const { nanosPerMilli, NatsError, StreamAPI, toState } = require('./api.js')
+const { HaltError, Planner } = require('./check.js')
+const { Core } = require('./core/process.js')
+const { describeError, FatalError } = require('./failure.js')
+const { Handler } = require('./handle.js')
+const { isUninstalled } = require('./install.js')
+const { Log } = require('./log.js')
+const { Puller } = require('./pull.js')
+const { Database } = require('./transaction.js')
 
-// How often a process checks the durable consumer and the SQL, and looks for dead letters to retry.
-const checkIntervalMillis = 5_000
-// How long other processes wait after a busy one has died.
-const leaseMillis = 3_000
-// How often a process asks for the lease while another has it.
-const leasePollMillis = 250
-// The delay after a server hasn't answered.
-const outagePauseMillis = 1_000
+// Limits each step of a stop that only saves other processes some time.
+const leaveTimeoutMillis = 1_000
+// These limit the messages that are on their way. By default, NATS disconnects a client when 64 MiB wait for it.
+const maxPullMessages = 32
+const maxPullBytes = 32 * 2 ** 20
 
 /**
- * Process is the state of one call of consume.
+ * Process is the state of one call of consume. It carries out the core's actions, and reports their results.
  *
- * Two processes that pull at once break each other's proof of order, and so hold each other up. A lease in Postgres makes that rare.
- * A process needs the lease to start pulling, and renews it while messages arrive. An idle process keeps pulling, but lets the lease
- * expire, so that it writes nothing. Several idle processes can therefore pull at once.
+ * Each action that waits for a server runs as a task of its own. Only the loop calls the core.
  * @template T
  */
-export class Process {
-  // The name under which this process holds the lease.
-  #id = randomUUID()
-  #lastState
-  #nextCheck = 0
-  // Counts how often the connection was lost or regained.
-  connectionChanges = 0
-  // The stream's sequence of the message that this process has acknowledged last.
-  lastAcked = 0
+class Process {
+  // The name under which this process holds the lease, and announces its subjects.
+  id = randomUUID()
+  #nc
+  #signal
+  #handler
+  #puller
+  /** @type {Link} */
+  #link = { durableID: '', instance: '', subjects: [], leaseKey: '' }
+  /** @type {Report[]} */
+  #reports = []
+  /** @type {Set<Promise<void>>} */
+  #tasks = new Set()
+  // Ends the loop's current wait.
+  #wake = () => {}
+  /**
+   * Why the last check has failed.
+   * @type {unknown}
+   */
+  #checkError
+  /**
+   * The reason with which consume rejects.
+   * @type {Error | undefined}
+   */
+  #error
 
   /**
    * @param {NatsConnection} nc
-   * @param {Consumer} durable
-   * @param {ConsumerInfo} state
    * @param {Settings<T>} settings
    * @param {AbortSignal} signal
    */
-  constructor(nc, durable, state, settings, signal) {
-    this.nc = nc
-    this.durable = durable
-    this.#lastState = state
+  constructor(nc, settings, signal) {
+    this.#nc = nc
+    this.#signal = signal
     this.settings = settings
-    this.signal = signal
-    this.handler = new Handler(settings)
+    this.log = new Log(settings.inbox.logger ?? console, settings.inbox.name)
+    this.api = new StreamAPI(nc, settings.apiPrefix, settings.inbox.stream, settings.durable)
+    this.database = new Database(settings)
+    this.core = new Core(settings)
+    this.#handler = new Handler({ settings, database: this.database, log: this.log, core: this.core })
+    this.#puller = new Puller({ api: this.api, log: this.log, core: this.core }, (report) => this.#enqueue(report))
   }
 
   async run() {
+    const stop = () => this.#enqueue(() => this.core.stop())
     const ended = new AbortController()
     void this.#watchConnection(ended.signal)
+    if (this.#signal.aborted) this.core.stop()
+    this.#signal.addEventListener('abort', stop)
     try {
-      await this.checkIfDue()
-      this.settings.log('info', 'consuming')
-      while (!this.signal.aborted) await this.#pause(await this.#pullIfLeased())
+      await this.#loop()
     } finally {
+      this.#signal.removeEventListener('abort', stop)
       ended.abort()
+      await this.#puller.end() // the loop has done that, unless the logger or onOutcome has thrown
+      await Promise.allSettled(this.#tasks)
       await this.#leave()
+    }
+    if (this.#error) throw this.#error
+  }
+
+  async #loop() {
+    const began = performance.now()
+    for (;;) {
+      const { actions, wakeAt } = this.core.decide()
+      for (const action of actions) this.#perform(action)
+      if (this.core.isDone) return
+      if (this.#reports.length === 0) await this.#awaitReport(began + wakeAt - performance.now())
+      this.core.now = performance.now() - began
+      for (const report of this.#reports.splice(0)) report()
+    }
+  }
+
+  /** @param {number} timeoutMillis */
+  async #awaitReport(timeoutMillis) {
+    /** @type {NodeJS.Timeout | undefined} */
+    let timer
+    await new Promise((resolve) => {
+      this.#wake = () => resolve(undefined)
+      // If other code has blocked the event loop, an immediate lets the messages that have arrived meanwhile come first.
+      if (timeoutMillis < Infinity) timer = setTimeout(setImmediate, Math.max(Math.ceil(timeoutMillis), 1), this.#wake)
+    })
+    clearTimeout(timer)
+  }
+
+  /** @param {Report} report */
+  #enqueue(report) {
+    this.#reports.push(report)
+    this.#wake()
+  }
+
+  /**
+   * Has the loop call the report that a task returns.
+   * @param {Promise<Report>} task
+   */
+  #begin(task) {
+    const done = task.catch((/** @type {unknown} */ err) => () => this.#fail(err)).then((report) => {
+      this.#tasks.delete(done)
+      this.#enqueue(report)
+    })
+    this.#tasks.add(done)
+  }
+
+  /** @param {Action} action */
+  #perform(action) {
+    switch (action.type) {
+      case 'check': return this.#begin(this.#check(action))
+      case 'inspect': return this.#begin(this.#puller.inspect())
+      case 'lease': return this.#begin(this.#lease(action.durationMillis))
+      case 'pull': return this.#puller.pull(action)
+      case 'end-pull': return this.#begin(this.#puller.end())
+      case 'handle': return this.#begin(this.#handler.handle(this.#link, action.messages))
+      case 'save': return this.#begin(this.#handler.saveDeadLetter(this.#link, action.message))
+      case 'offer': return this.#begin(this.#handler.offer(this.#link, action.messages))
+      case 'retry': return this.#begin(this.#handler.retryDeadLetter(this.#link))
+      case 'ack': return this.api.answer(action.messages, '+ACK')
+      case 'extend': return this.api.answer(action.messages, '+WPI')
+      case 'give-back': return this.api.answer(action.messages, '-NAK')
+      case 'split': return this.#handler.reportSplit()
+      case 'postpone': return this.#handler.reportPostponement(action.delayMillis)
+      case 'explain': return this.log.explainWait(action.cause)
+      case 'give-up': return this.#fail(this.#checkError)
     }
   }
 
   /**
-   * A pull that NATS doesn't permit is reported only here.
+   * Stops the process, and makes consume reject.
+   * @param {unknown} cause
+   */
+  #fail(cause) {
+    const { name, stream } = this.settings.inbox
+    this.#error ??= new Error(`consumer ${name} of stream ${stream}: ${describeError(cause)}`, { cause })
+    this.core.stop()
+  }
+
+  /**
+   * A pull or an ack that NATS doesn't permit is reported only here.
    * @param {AbortSignal} ended
    */
   async #watchConnection(ended) {
-    for await (const status of this.nc.status()) {
+    for await (const status of this.#nc.status()) {
       if (ended.aborted) return
-      if (status.type === 'disconnect' || status.type === 'reconnect') this.connectionChanges++
-      if (status.type === 'error') this.settings.log('warn', 'NATS reports an error', { error: String(status.error) })
+      if (status.type === 'disconnect' || status.type === 'reconnect') this.#enqueue(() => this.core.turns.reconnected())
+      if (status.type === 'error') this.#enqueue(() => this.log.writeRarely('warn', 'NATS reports an error', { error: String(status.error) }))
     }
-  }
-
-  // Takes a turn if it gets the lease. It returns how long to wait before the next try.
-  async #pullIfLeased() {
-    try {
-      if (!await this.takeLease()) return leasePollMillis
-    } catch (err) {
-      this.settings.log('warn', 'waiting for Postgres', { error: describeError(explain(err, this.settings.inbox.schema)) })
-      return outagePauseMillis
-    }
-    const connectionChanges = this.connectionChanges
-    const start = await this.readDurable()
-    return start ? new Turn(this, start, connectionChanges).take() : outagePauseMillis
   }
 
   /**
-   * Waits, and meanwhile makes the checks that fall due.
-   * @param {number} delayMillis
+   * @param {Check} check
+   * @returns {Promise<Report>}
    */
-  async #pause(delayMillis) {
-    const end = performance.now() + delayMillis
-    while (!this.signal.aborted) {
-      await this.checkIfDue()
-      if (performance.now() >= end) return
-      await sleep(Math.max(Math.min(end, this.#nextCheck) - performance.now(), 1), undefined, { signal: this.signal }).catch(() => {})
-    }
-  }
-
-  // Checks the durable consumer and the SQL, and retries dead letters, once per interval. It throws if a restart is needed.
-  async checkIfDue() {
-    if (performance.now() < this.#nextCheck) return
-    const state = await this.readDurable()
-    if (state?.paused) this.settings.log('warn', 'the durable consumer is paused')
-    await checkSQL(this.settings)
-    await this.handler.retryDeadLetters(this.signal)
-    this.#nextCheck = performance.now() + checkIntervalMillis
-  }
-
-  // Returns the state of the durable consumer. During an outage, it logs that, and returns undefined.
-  // It throws the faults that need a restart. Without this check, such a fault can look like an idle stream.
-  async readDurable() {
+  async #check(check) {
     try {
-      this.#lastState = await this.durable.info()
+      const { ready, info } = await new Planner(this, check).follow()
+      return () => this.#reportCheck(check, ready, info)
     } catch (err) {
-      if (this.signal.aborted) return undefined
-      if (this.nc.isClosed()) throw await this.nc.closed() ?? err // for example, after NATS has refused the credentials
-      if (isMissing(err)) throw err
-      this.settings.log('warn', 'waiting for NATS', { error: String(err) })
-      return undefined
+      if (this.#nc.isClosed()) throw await this.#nc.closed() ?? err // for example, after NATS has refused the credentials
+      if (err instanceof NatsError && this.#link.durableID) {
+        await this.database.callAlone('inbox_announce', [this.#link.durableID, this.id, this.settings.subjects]).catch(() => {}) // the next check tries again
+      }
+      return () => this.#reportFailedCheck(err)
     }
-    const { name, config } = this.#lastState
-    if ((config.max_ack_pending ?? 0) < 1 || (config.max_deliver ?? -1) > 0) {
-      throw new Error(`consumer ${name}: its max_ack_pending or max_deliver was changed: restart this service, which resets them`)
-    }
-    return this.#lastState
   }
 
   /**
-   * Takes or renews the lease, and reports whether this process has it.
-   * @returns {Promise<boolean>}
+   * @param {Check} check
+   * @param {Ready} ready
+   * @param {Info} info
    */
-  async takeLease(durationMillis = leaseMillis, timeoutMillis = this.settings.timeoutMillis) {
+  #reportCheck(check, { durable_id: durableID, instance, subjects, unwanted, has_retries: hasRetries }, info) {
     // The creation time distinguishes durable consumers that have the same name in different NATS accounts, and share a database.
-    const { stream_name: stream, name, created } = this.#lastState
-    const key = `${stream}/${name}/${Math.floor(Date.parse(created) / 1000)}`
-    const sql = `select ${this.settings.qualify('inbox_lease')}($1, $2, $3) as has_lease`
-    const { rows } = await useConnection(this.settings.inbox.db, timeoutMillis, (db) => db.query(sql, [key, this.#id, durationMillis]))
-    return rows[0].has_lease
+    const leaseKey = `${info.stream_name}/${info.name}/${Math.floor(Date.parse(info.created) / 1000)}`
+    this.#link = { durableID, instance, subjects, leaseKey }
+    if (check.isStart) this.log.write('info', 'consuming')
+    if (info.paused) this.log.writeRarely('warn', 'the durable consumer is paused')
+    const byBytes = Math.max(Math.floor(maxPullBytes / (this.#nc.info?.max_payload || 1)), 1)
+    this.core.checks.succeeded({
+      state: toState(info),
+      link: `${durableID} ${instance}`,
+      subjects,
+      unwanted,
+      hasRetries,
+      maxPull: Math.min(maxPullMessages, byBytes, info.config.max_batch || maxPullMessages),
+      maxExpiryMillis: (info.config.max_expires ?? 0) / nanosPerMilli,
+    })
+  }
+
+  /** @param {unknown} err */
+  #reportFailedCheck(err) {
+    const { checks } = this.core
+    const error = describeError(err)
+    this.#checkError = err
+    if (this.#signal.aborted) return
+    if (err instanceof FatalError || isUninstalled(err)) {
+      this.#fail(err)
+    } else if (err instanceof HaltError) {
+      this.log.writeRarely('error', 'stopped until an operator decides', { error: err.message })
+      checks.failed('halted')
+    } else if (err instanceof NatsError && err.isMissing) {
+      checks.failed('missing')
+    } else if (err instanceof NatsError) {
+      this.log.writeRarely('warn', 'waiting for NATS', { error })
+      checks.failed('nats')
+    } else {
+      this.log.writeRarely('warn', 'waiting for Postgres', { error })
+      checks.failed('postgres')
+    }
+  }
+
+  /**
+   * @param {number} durationMillis
+   * @returns {Promise<Report>}
+   */
+  async #lease(durationMillis) {
+    try {
+      /** @type {boolean} */
+      const hasLease = await this.database.callAlone('inbox_lease', [this.#link.leaseKey, this.id, durationMillis])
+      return () => this.core.lease.answered(hasLease)
+    } catch (err) {
+      return () => {
+        this.log.writeRarely('warn', 'waiting for Postgres', { error: describeError(err) })
+        this.core.lease.failed()
+      }
+    }
   }
 
   // Lets another process take over at once. If that fails, the other one waits for the lease and for ack_wait.
   async #leave() {
-    const flushed = this.nc.flush().catch(() => {}) // the last acks are still in the connection's buffer
-    await Promise.race([flushed, sleep(outagePauseMillis, undefined, { ref: false })])
-    await this.takeLease(0, outagePauseMillis).catch(() => {})
+    const { durableID, leaseKey } = this.#link
+    if (!durableID) return
+    await this.api.flush(leaveTimeoutMillis) // the last acks are still in the connection's buffer
+    await Promise.allSettled([
+      this.database.callAlone('inbox_lease', [leaseKey, this.id, 0], leaveTimeoutMillis),
+      this.database.callAlone('inbox_announce', [durableID, this.id, []], leaveTimeoutMillis),
+    ])
   }
 }
+
+exports.Process = Process

@@ -18,7 +18,7 @@ export interface Event<T> {
   version: string
   /** The event's type. It is empty if the relay has OUTBOX_HEADERS=minimal. */
   type: string
-  /** The parsed payload. An event whose payload isn't JSON becomes a dead letter. */
+  /** The payload, parsed as JSON or by the option decode. If that fails, the event becomes a dead letter. */
   data: T
   /** The header traceparent, or an empty string. */
   traceparent: string
@@ -35,9 +35,10 @@ export interface Outcome {
    * - repeat: the inbox had the event already, so the handler wasn't called.
    * - failed: the attempt was rolled back, and the event will be tried again.
    * - dead_letter: the event is in the table dead_letters. It was just saved there, or its retry has failed.
+   * - follower: a dead letter holds the event's key. The event was saved behind it, and the handler wasn't called.
    */
-  result: 'handled' | 'repeat' | 'failed' | 'dead_letter'
-  /** The event without its payload. If Postgres didn't get to record it, id is only the header ce-id, and source and version are empty. */
+  result: 'handled' | 'repeat' | 'failed' | 'dead_letter' | 'follower'
+  /** The event without its payload. If Postgres didn't get to record it, id is only the header ce-id. */
   event: Omit<Event<unknown>, 'data'>
   /** Why the attempt has failed. */
   error?: unknown
@@ -67,18 +68,35 @@ export interface Inbox<T> {
   /** The name of the stream, which must exist. */
   stream: string
   /**
-   * Selects the events, and can have wildcards. If it is one of an existing durable consumer's filters, all those filters stay.
-   * Otherwise it replaces them. Defaults to all subjects of the stream.
+   * Selects the events, and can have wildcards. While processes have different subjects, as during a deploy, each handler gets only its
+   * own events. If an operator has given the durable consumer a list of filters that has this subject, the handler gets the events of
+   * them all. Defaults to all subjects of the stream.
    */
   subject?: string
-  /** The time from which a new durable consumer reads the stream. An existing one keeps its position. Defaults to the oldest message. */
+  /** Takes the place of subject, for several. If two overlap, one must cover the other. */
+  subjects?: string[]
+  /**
+   * Returns the order key of an event. A dead letter holds the later events with its key, and an empty key holds nothing. The result
+   * must depend only on the event, whose id is only the header ce-id here. Defaults to the event's source, aggregate type and aggregate id.
+   */
+  key?: (event: Event<T>) => string
+  /** Turns a payload into an event's data. If it throws, the event becomes a dead letter. Defaults to parsing JSON. */
+  decode?: (payload: Buffer, event: Omit<Event<T>, 'data'>) => T
+  /**
+   * The time from which the first durable consumer reads the stream. An existing one keeps its position, and a missing one is created
+   * again where the first one began. Defaults to the oldest message.
+   */
   from?: Date
+  /** The JetStream domain of the stream, such as that of a hub behind a leaf node. Defaults to the server's own. */
+  domain?: string
+  /** Takes the place of domain, if JetStream's API is imported from another account under this prefix. */
+  apiPrefix?: string
   /** The database of the effects. It needs the inbox's SQL: see install. */
   db: Pool
   /**
    * Does the work for an event, in the transaction that records it. If it commits or rolls back, as an ORM's transaction()
-   * does, the attempt fails; savepoints are allowed. After the timeout, every query on tx fails, and the next attempt begins
-   * even if this call still runs.
+   * does, the attempt fails; savepoints are allowed. Every query on tx fails after a rollback, and after the attempt.
+   * At the timeout, the next attempt begins even if this call still runs.
    */
   handle?: (tx: PoolClient, event: Event<T>) => Promise<void>
   /**
@@ -111,14 +129,17 @@ export interface Inbox<T> {
  * If the handler throws, the event is tried again, and later events wait. It becomes a dead letter if the error is Malformed, or if
  * Postgres reports invalid data, a violated constraint or an exceeded limit five times in a row.
  *
- * consume logs an outage of Postgres or NATS, and waits for its end. It rejects if NATS doesn't answer at the start, or if waiting
- * won't help: the stream or the durable consumer is missing, somebody has changed that consumer's limits, the inbox's SQL is missing or
- * too old, or the connection to NATS is closed. Fix the cause, and then restart the service.
+ * consume logs an outage of Postgres or NATS, and waits for its end. If the database lacks the effects of acknowledged events, as after
+ * a restore, it logs two statements, and waits until an operator has run one.
+ *
+ * It rejects if NATS doesn't answer at the start, or if waiting won't help: the stream or the durable consumer is missing, somebody has
+ * changed that consumer's limits, the inbox's SQL is missing or too old, or the connection to NATS is closed. Fix the cause, and then
+ * restart the service.
  */
 export function consume<T>(nc: NatsConnection, inbox: Inbox<T>, signal: AbortSignal): Promise<void>
 
 /**
- * Creates or upgrades the inbox's tables and functions, by running the file inbox.sql of this package. Existing tables keep their rows.
+ * Creates or upgrades the inbox's tables and functions, by running the SQL of this package's file inbox.sql. Existing tables keep their rows.
  * A migration tool can run that file instead.
  *
  * If schema is omitted, it uses the schema of an existing table inbox on the search path, or otherwise the current schema. It creates

@@ -1,0 +1,117 @@
+package inbox
+
+// This file speaks JetStream's protocol itself. The SQL gets and returns its JSON as it is, so no member of a config is lost. And the
+// pulls of nats.go take a message with the header Status and no payload for a word from the server.
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/inbox/internal/core"
+)
+
+// requestTimeout limits each request to JetStream's API.
+const requestTimeout = 5 * time.Second
+
+// natsError is an error of NATS, as opposed to one of Postgres.
+type natsError struct{ error }
+
+func (e natsError) Unwrap() error { return e.error }
+
+// streamAPI is JetStream's API for one durable consumer.
+type streamAPI struct {
+	nc *nats.Conn
+	// prefix begins each subject of the API, and ends with a dot.
+	prefix  string
+	stream  string
+	durable string
+}
+
+func newStreamAPI(js jetstream.JetStream, stream, durable string) streamAPI {
+	options := js.Options()
+	prefix := cmp.Or(options.APIPrefix, jetstream.DefaultAPIPrefix)
+	if options.Domain != "" {
+		prefix = "$JS." + options.Domain + ".API"
+	}
+	return streamAPI{nc: js.Conn(), prefix: strings.TrimSuffix(prefix, ".") + ".", stream: stream, durable: durable}
+}
+
+// request returns the JSON of the answer, or a natsError.
+func (a streamAPI) request(ctx context.Context, api string, body []byte) (json.RawMessage, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	var answer struct{ Error *jetstream.APIError }
+	msg, err := a.nc.RequestWithContext(ctx, a.prefix+api, body)
+	if err == nil {
+		err = json.Unmarshal(msg.Data, &answer)
+	} else if denial := a.nc.LastError(); errors.Is(denial, nats.ErrPermissionViolation) && strings.Contains(denial.Error(), api) {
+		err = denial // NATS doesn't answer a request that it denies
+	}
+	if answer.Error != nil {
+		err = answer.Error
+	}
+	if err != nil {
+		return nil, natsError{fmt.Errorf("%s: %w", a.prefix+api, err)}
+	}
+	return msg.Data, nil
+}
+
+// readDurable returns the durable consumer's info, or nil if it doesn't exist.
+func (a streamAPI) readDurable(ctx context.Context) (json.RawMessage, error) {
+	info, err := a.request(ctx, "CONSUMER.INFO."+a.stream+"."+a.durable, nil)
+	if errors.Is(err, jetstream.ErrConsumerNotFound) {
+		return nil, nil
+	}
+	return info, err
+}
+
+// pull asks for messages, which then come on the reply subject.
+func (a streamAPI) pull(reply string, pull core.Pull) error {
+	body := fmt.Appendf(nil, `{"batch": %d, "expires": %d}`, pull.Count, pull.Expiry.Nanoseconds())
+	return a.nc.PublishRequest(a.prefix+"CONSUMER.MSG.NEXT."+a.stream+"."+a.durable, reply, body)
+}
+
+// These are the answers to a message.
+var (
+	answerAck        = []byte("+ACK")
+	answerNak        = []byte("-NAK")
+	answerInProgress = []byte("+WPI")
+)
+
+// answer sends an answer for each message. If one is lost, the message comes again.
+func (a streamAPI) answer(messages []core.Message, answer []byte) {
+	for _, m := range messages {
+		_ = a.nc.Publish(m.Reply, answer)
+	}
+}
+
+func toState(info *jetstream.ConsumerInfo) core.State {
+	return core.State{Newest: info.Delivered.Stream, Deliveries: info.Delivered.Consumer, Floor: info.AckFloor.Stream, Unacknowledged: info.NumAckPending}
+}
+
+// toMessage reads a delivery. Its reply subject is $JS.ACK.stream.durable.count.sequence.delivery.time.pending. Newer servers can put
+// a domain and an account before the stream.
+func toMessage(msg *nats.Msg) (core.Message, error) {
+	const oldLength = 9
+	tokens := strings.Split(msg.Reply, ".")
+	if len(tokens) > oldLength {
+		tokens = tokens[2:]
+	}
+	if len(tokens) < oldLength {
+		return core.Message{}, fmt.Errorf("%q is no subject for an ack", msg.Reply)
+	}
+	sequence, sequenceErr := strconv.ParseUint(tokens[5], 10, 64)
+	delivery, deliveryErr := strconv.ParseUint(tokens[6], 10, 64)
+	storedAt, timeErr := strconv.ParseInt(tokens[7], 10, 64)
+	m := core.Message{Sequence: sequence, Delivery: delivery, StoredAt: storedAt, Subject: msg.Subject, Reply: msg.Reply, Header: msg.Header, Data: msg.Data}
+	return m, errors.Join(sequenceErr, deliveryErr, timeErr)
+}

@@ -1,0 +1,131 @@
+package core
+
+import "time"
+
+// Message is one delivery of a message.
+type Message struct {
+	// Sequence is the message's place in the stream.
+	Sequence uint64
+	// Delivery is the number of this delivery among all those of the durable consumer.
+	Delivery uint64
+	// StoredAt is the time at which NATS stored the message, in Unix nanoseconds.
+	StoredAt int64
+	Subject  string
+	// Reply is the subject for its ack.
+	Reply  string
+	Header map[string][]string
+	Data   []byte
+}
+
+// Action is one of the types in this file. Its comment names the method that takes its result, if there is one.
+type Action interface{ isAction() }
+
+type action struct{}
+
+func (action) isAction() {}
+
+// Check announces the subjects, and compares the durable consumer with the database. Report Checked or CheckFailed.
+type Check struct {
+	action
+	// IsStart is true until a check has succeeded.
+	IsStart bool
+	// Drop has the filters that may be removed.
+	Drop []string
+	// Held is the number of messages that the process holds.
+	Held int
+}
+
+// Inspect reads the durable consumer's state. Report Inspected.
+type Inspect struct{ action }
+
+// Lease takes or renews the lease. A duration of 0 ends it. Report Leased or LeaseFailed.
+type Lease struct {
+	action
+	Duration time.Duration
+}
+
+// Pull asks for messages. Report Received, PullExpired and PullRefused.
+type Pull struct {
+	action
+	Count  int
+	Expiry time.Duration
+}
+
+// EndPull ends the subscription, and waits for the messages that are on their way. Report Received, and then Drained.
+type EndPull struct{ action }
+
+// Handle makes one attempt at the messages, in one transaction. Report Handled.
+type Handle struct {
+	action
+	Messages []Message
+}
+
+// Save saves the message of the failed attempt as a dead letter. Report Saved.
+type Save struct {
+	action
+	Message Message
+}
+
+// Offer asks the database what to do with messages of other subjects. Report Offered.
+type Offer struct {
+	action
+	Messages []Message
+}
+
+// Retry makes one attempt at the next dead letter that is due. Report Retried.
+type Retry struct{ action }
+
+// Ack acknowledges messages.
+type Ack struct {
+	action
+	Messages []Message
+}
+
+// Extend keeps messages from being delivered again.
+type Extend struct {
+	action
+	Messages []Message
+}
+
+// GiveBack has messages delivered again.
+type GiveBack struct {
+	action
+	Messages []Message
+}
+
+// Split says that the events of the failed batch are tried again at once, beginning with one.
+type Split struct{ action }
+
+// Postpone says that the event of the failed attempt is tried again after a delay.
+type Postpone struct {
+	action
+	Delay time.Duration
+}
+
+// Explain says why events wait.
+type Explain struct {
+	action
+	Cause Cause
+}
+
+// GiveUp ends the process with the error of the last check.
+type GiveUp struct{ action }
+
+// Cause is a reason for which events wait.
+type Cause string
+
+// These are the causes.
+const (
+	// OtherHolder means that an older message was delivered to somebody else, and hasn't come back.
+	OtherHolder Cause = "other-holder"
+	// OtherReader means that somebody else keeps getting deliveries.
+	OtherReader Cause = "other-reader"
+	// OthersSubject means that the oldest message is for another process.
+	OthersSubject Cause = "others-subject"
+	// UnwantedSubject means that no process wants the oldest message, and the filter still has its subject.
+	UnwantedSubject Cause = "unwanted-subject"
+	// Silence means that NATS hasn't answered a pull.
+	Silence Cause = "silence"
+	// LostAcks means that a message keeps coming after its acks.
+	LostAcks Cause = "lost-acks"
+)

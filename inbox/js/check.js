@@ -1,0 +1,107 @@
+// This file carries out the steps of the SQL function inbox_plan. ../sql/plan.sql describes them.
+/** @import { PoolClient } from 'pg' */
+/** @import { StreamAPI } from './api.js' */
+/** @import { Check } from './core/types.js' */
+/** @import { Info, Ready, Step } from './internal.js' */
+/** @import { Log } from './log.js' */
+/** @import { Settings } from './settings.js' */
+/** @import { Database } from './transaction.js' */
+const { consumerNotFound, nanosPerMilli, NatsError, requestTimeoutMillis } = require('./api.js')
+const { describeError, FatalError } = require('./failure.js')
+const { checkSQL } = require('./install.js')
+
+// More than any check needs, unless somebody else keeps changing the durable consumer.
+const maxSteps = 20
+// Limits the transaction of a step, which can have two requests to NATS.
+const stepTimeoutMillis = 2 * requestTimeoutMillis + 1000
+
+// HaltError says why no event may be handled until an operator decides.
+class HaltError extends Error {}
+
+/**
+ * Planner is the state of one check.
+ * @template T
+ */
+class Planner {
+  #settings
+  #database
+  #api
+  #log
+  // The JSON of inbox_plan's argument, without its closing brace and the infos.
+  #request
+  // The JSON of the two infos.
+  #info = 'null'
+  #streamInfo = ''
+
+  /**
+   * @param {{ settings: Settings<T>, database: Database<T>, api: StreamAPI, log: Log, id: string }} process
+   * @param {Check} check
+   */
+  constructor({ settings, database, api, log, id }, { isStart, drop, held }) {
+    this.#settings = settings
+    this.#database = database
+    this.#api = api
+    this.#log = log
+    const { name, stream, from } = settings.inbox
+    // The next batch arrives during this one. Without batches, the limit is 1, which the example inbox of 1.1.0 relies on.
+    const limits = { ack_wait: (settings.timeoutMillis + 1000) * nanosPerMilli, max_ack_pending: 2 * settings.batch - 1 }
+    const request = { consumer: name, stream, durable: settings.durable, process: id, subjects: settings.subjects, from, limits, is_start: isStart, drop, held }
+    this.#request = JSON.stringify(request).slice(0, -1)
+  }
+
+  /**
+   * Returns the step "ready", and the info that it was based on.
+   * @returns {Promise<{ ready: Ready, info: Info }>}
+   */
+  async follow() {
+    await checkSQL(this.#settings)
+    this.#info = await this.#api.readDurable()
+    let step = await this.#database.runOwnTransaction((tx) => this.#readStep(tx), { shouldCommit: ({ step }) => step === 'ready' })
+    for (let taken = 0; step.step !== 'ready'; taken++) {
+      if (taken === maxSteps) throw new NatsError("the durable consumer's config doesn't stay as the library writes it: check what else changes it")
+      step = await this.#database.runOwnTransaction((tx) => this.#takeLockedStep(tx), { timeoutMillis: stepTimeoutMillis })
+      if (step.step === 'stop') throw new HaltError(step.reason)
+      if (step.notice) this.#log.write('warn', step.notice)
+    }
+    return { ready: step, info: JSON.parse(this.#info) }
+  }
+
+  /**
+   * @param {PoolClient} tx
+   * @returns {Promise<Step>}
+   */
+  async #readStep(tx) {
+    const streamInfo = this.#streamInfo && `, "stream_info": ${this.#streamInfo}`
+    /** @type {string} */
+    const step = await this.#database.call(tx, 'inbox_plan', [`${this.#request}, "info": ${this.#info}${streamInfo}}`])
+    return JSON.parse(step)
+  }
+
+  /** @param {PoolClient} tx */
+  async #takeLockedStep(tx) {
+    await this.#database.call(tx, 'inbox_lock_durable', [this.#settings.inbox.stream, this.#settings.durable])
+    this.#info = await this.#api.readDurable()
+    const step = await this.#readStep(tx)
+    if (step.step === 'missing') throw new NatsError('consumer not found', { code: consumerNotFound })
+    if (step.step === 'fail') throw new FatalError(step.reason)
+    if (step.step === 'read_stream') this.#streamInfo = await this.#readStream()
+    if (step.step === 'request') {
+      await this.#api.request(step.api, step.body).catch((/** @type {unknown} */ err) => {
+        throw step.remedy ? new HaltError(`${describeError(err)}: ${step.remedy}`) : err
+      })
+    }
+    return step
+  }
+
+  // Returns the stream's info. If NATS denies that, it returns an object with the error, since the plan can do without.
+  async #readStream() {
+    return this.#api.request(`STREAM.INFO.${this.#settings.inbox.stream}`).catch((/** @type {unknown} */ err) => {
+      const error = describeError(err)
+      if (error.includes('PermissionViolationError')) return JSON.stringify({ error })
+      throw err
+    })
+  }
+}
+
+exports.HaltError = HaltError
+exports.Planner = Planner

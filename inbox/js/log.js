@@ -1,0 +1,65 @@
+/** @import { Cause } from './core/types.js' */
+/** @import { Logger } from './types.js' */
+
+// How often a record about a lasting wait is repeated.
+const repeatIntervalMillis = 30_000
+
+/** @type {Record<Cause, [keyof Logger, string]>} */
+const explanations = {
+  'other-holder': ['info', 'waiting for an older message, which is still on its way or was delivered to another process'],
+  'other-reader': ['warn', "events wait, since another reader keeps getting this durable consumer's messages: stop it, or give it its own"],
+  'others-subject': ['info', 'leaving the next event to a process that has its subject'],
+  'unwanted-subject': ['warn', "no process wants the next event's subject: events wait for about 30 s, and then that subject is dropped"],
+  'silence': ['warn', "waiting for NATS, which hasn't answered a pull"],
+  'lost-acks': ['warn', 'a message keeps coming after its ack: check that the NATS user may publish to $JS.ACK.>'],
+}
+
+// Log adds the consumer's name to each record.
+class Log {
+  #logger
+  #consumer
+  /** @type {Map<string, number>} */
+  #loggedAt = new Map()
+
+  /**
+   * @param {Logger} logger
+   * @param {string} consumer
+   */
+  constructor(logger, consumer) {
+    this.#logger = logger
+    this.#consumer = consumer
+  }
+
+  /**
+   * @param {keyof Logger} level
+   * @param {string} message
+   * @param {Record<string, unknown>} [fields]
+   */
+  write(level, message, fields) {
+    this.#logger[level](message, { consumer: this.#consumer, ...fields })
+  }
+
+  /**
+   * Writes a record, unless the same one was written lately.
+   * @param {keyof Logger} level
+   * @param {string} message
+   * @param {Record<string, string>} [fields]
+   */
+  writeRarely(level, message, fields) {
+    const now = performance.now()
+    for (const [record, at] of this.#loggedAt) {
+      if (now - at >= repeatIntervalMillis) this.#loggedAt.delete(record)
+    }
+    const record = message + JSON.stringify(fields)
+    if (this.#loggedAt.has(record)) return
+    this.#loggedAt.set(record, now)
+    this.write(level, message, fields)
+  }
+
+  /** @param {Cause} cause */
+  explainWait(cause) {
+    this.writeRarely(...explanations[cause])
+  }
+}
+
+exports.Log = Log

@@ -1,0 +1,42 @@
+package inbox
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"time"
+
+	"outbox-relay/inbox/internal/core"
+)
+
+// repeatInterval is how often a record about a lasting wait is repeated.
+const repeatInterval = 30 * time.Second
+
+// logRarely logs a record, unless the same one was logged lately. Only Run's goroutine may call it.
+func (p *process) logRarely(level slog.Level, message string, args ...any) {
+	maps.DeleteFunc(p.loggedAt, func(_ string, at time.Time) bool { return time.Since(at) >= repeatInterval })
+	record := message + fmt.Sprint(args...)
+	if _, isRecent := p.loggedAt[record]; !isRecent {
+		p.loggedAt[record] = time.Now()
+		p.log.Log(context.Background(), level, message, args...)
+	}
+}
+
+func (p *process) explainWait(cause core.Cause) {
+	switch cause {
+	case core.OtherHolder:
+		p.logRarely(slog.LevelInfo, "waiting for an older message, which is still on its way or was delivered to another process")
+	case core.OtherReader:
+		p.logRarely(slog.LevelWarn, "events wait, since another reader keeps getting this durable consumer's messages: stop it, or give it its own")
+	case core.OthersSubject:
+		p.logRarely(slog.LevelInfo, "leaving the next event to a process that has its subject")
+	case core.UnwantedSubject:
+		p.logRarely(slog.LevelWarn, "no process wants the next event's subject: events wait for about 30 s, and then that subject is dropped")
+	case core.Silence:
+		// A pull that NATS doesn't permit shows only in the connection's last error.
+		p.logRarely(slog.LevelWarn, "waiting for NATS, which hasn't answered a pull", "last_error", p.api.nc.LastError())
+	case core.LostAcks:
+		p.logRarely(slog.LevelWarn, "a message keeps coming after its ack: check that the NATS user may publish to $JS.ACK.>")
+	}
+}

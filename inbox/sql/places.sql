@@ -1,0 +1,95 @@
+-- Places
+--
+-- Each ack follows a commit that records how far the durable consumer has come. If NATS has acks beyond that place, the database has
+-- lost their effects.
+
+-- Names this copy of the database. A restart, a promotion, a restore and a copy all change the result, so no commit is lost while it stays
+-- the same. The path has the ids of the database and of the table's file.
+create or replace function inbox_instance() returns text language plpgsql stable set search_path from current as $$
+begin
+    return extract(epoch from pg_postmaster_start_time()) || ' ' || pg_relation_filepath('inbox_durables');
+end $$;
+
+-- Returns a durable consumer's row, if what inbox_plan has said of it still holds. A pool can reconnect to another instance unseen.
+create or replace function inbox_verify(durable_id uuid, instance text) returns inbox_durables
+language plpgsql set search_path from current as $$
+declare
+    d inbox_durables;
+begin
+    perform inbox_require_flush();
+    select * into d from inbox_durables where id = durable_id and state = 'linked' and stop_reason is null and decision is null;
+    if not found or instance is distinct from inbox_instance() then
+        raise 'the database or the durable consumer has changed since the last check' using errcode = '55I01';
+    end if;
+    return d;
+end $$;
+
+-- Returns the newest place of a durable consumer.
+create or replace function inbox_place(durable_id uuid, out sequence bigint, out delivery bigint, out stored_at timestamptz, out placed_at timestamptz)
+language sql stable set search_path from current as $$
+    select max(sequence), max(delivery), max(stored_at), max(placed_at) from (
+        select sequence, delivery, stored_at, placed_at from inbox_durables where id = durable_id
+        union all
+        select sequence, delivery, stored_at, placed_at from inbox_places where durable = durable_id) as places
+$$;
+
+-- Makes the ack floor the place, and forgets all other places. info is NATS's state of the durable consumer.
+create or replace function inbox_reset_place(durable_id uuid, info jsonb) returns void language sql set search_path from current as $$
+    delete from inbox_places where durable = durable_id;
+    update inbox_durables set
+        -- Before the first delivery, the floor can be 0 even if the durable consumer starts later.
+        sequence = (case when (info #> '{delivered, consumer_seq}')::bigint = 0 then info -> 'delivered' else info -> 'ack_floor' end -> 'stream_seq')::bigint,
+        delivery = (info #> '{ack_floor, consumer_seq}')::bigint,
+        placed_at = clock_timestamp()
+    where id = durable_id;
+$$;
+
+-- Moves the recorded places into the durable consumer's row, and advances the place to the ack floor. Call it only if the database is
+-- known to have the effect of every ack.
+create or replace function inbox_advance_place(d inbox_durables, info jsonb) returns void language plpgsql set search_path from current as $$
+declare
+    place record;
+begin
+    -- NATS counts deliveries from an earlier number after a restore. An info that is merely stale does no harm here.
+    if (info #> '{delivered, consumer_seq}')::bigint < d.delivery then
+        perform inbox_reset_place(d.id, info);
+        return;
+    end if;
+    with moved as (delete from inbox_places where durable = d.id returning *)
+    select greatest(max(sequence), d.sequence, (info #> '{ack_floor, stream_seq}')::bigint) as sequence,
+        greatest(max(delivery), d.delivery, (info #> '{ack_floor, consumer_seq}')::bigint) as delivery,
+        greatest(max(stored_at), d.stored_at) as stored_at
+    into place from moved;
+    if (place.sequence, place.delivery) <> (d.sequence, d.delivery) then
+        update inbox_durables set sequence = place.sequence, delivery = place.delivery, stored_at = place.stored_at, placed_at = clock_timestamp()
+        where id = d.id;
+    end if;
+end $$;
+
+-- Reports whether NATS has acks that this database has no record of.
+--
+-- The floor's sequence also passes messages that the filter has skipped, and its delivery number also passes redeliveries. So both must be
+-- beyond the place. The metadata names the instance that was last found complete, and that one needs no comparison.
+create or replace function inbox_lacks_effects(d inbox_durables, info jsonb) returns boolean
+language plpgsql stable set search_path from current as $$
+declare
+    place record;
+begin
+    if coalesce(info #>> '{config, metadata, inbox.instance}', inbox_instance()) = inbox_instance() then
+        return false;
+    end if;
+    place := inbox_place(d.id);
+    return (info #> '{ack_floor, stream_seq}')::bigint > place.sequence and (info #> '{ack_floor, consumer_seq}')::bigint > place.delivery
+        -- An older library records no place. Its ack can come a while after its claim.
+        and not exists (select from inbox where handled_at > place.placed_at - interval '1 minute' and consumer = d.consumer and stored_at is null);
+end $$;
+
+-- Reports whether a message needs no claim, although the inbox may lack its key. That applies if the key was pruned. It also applies if
+-- the durable consumer has gone back to a time before the message's subject was added.
+create or replace function inbox_has_passed(d inbox_durables, message_sequence bigint, stored timestamptz, subject bytea) returns boolean
+language plpgsql stable set search_path from current as $$
+begin
+    return (select bool_or(message_sequence <= s.pruned_sequence) and stored <= d.pruned_until
+            or message_sequence < min(s.first_sequence) and message_sequence <= d.reread_until
+        from inbox_subjects as s where s.durable = d.id and inbox_matches(s.subject, encode(inbox_has_passed.subject, 'escape'))) is true;
+end $$;

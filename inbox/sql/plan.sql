@@ -1,0 +1,322 @@
+-- The check of a durable consumer
+--
+-- A process reads the durable consumer's info, and passes it to inbox_plan, which returns the next step. The process commits if that is
+-- "ready". Otherwise it rolls back, and repeats all steps under inbox_lock_durable, each in a transaction with a fresh info.
+--
+--     ready        events may be handled
+--     again        commit, and ask again
+--     request      send "body" to "api" of JetStream. Commit only if that succeeds, and ask again
+--     read_stream  ask again, with the stream's info or the error as "stream_info"
+--     stop         commit, log "reason", and handle no event: an operator must decide
+--     missing      the durable consumer was deleted while this process ran
+--     fail         end the process with "reason"
+--
+-- A step can have a "notice" to log, and a "remedy" to add if its request fails.
+
+-- NATS can't compare and swap a config, so changes take turns.
+create or replace function inbox_lock_key(stream_name text, durable_name text) returns bigint language sql immutable as $$
+    select hashtextextended('outbox-relay inbox ' || stream_name || ' ' || durable_name, 0)
+$$;
+
+create or replace function inbox_lock_durable(stream_name text, durable_name text) returns void language sql set search_path from current as $$
+    select pg_advisory_xact_lock(inbox_lock_key(stream_name, durable_name))
+$$;
+
+create or replace function inbox_step(step text, reason text default null) returns jsonb language sql immutable as $$
+    select jsonb_strip_nulls(jsonb_build_object('step', step, 'reason', reason))
+$$;
+
+create or replace function inbox_shell_word(word text) returns text language sql immutable as $$
+    select case when word collate "C" ~ '^[A-Za-z0-9_][A-Za-z0-9_-]*$' then word else '''' || replace(word, '''', '''"''"''') || '''' end
+$$;
+
+-- Returns the statement with which an operator calls a function for this durable consumer.
+create or replace function inbox_statement(function_name text, request jsonb) returns text language sql stable set search_path from current as $$
+    select 'select ' || quote_ident(current_schema()) || '.' || function_name
+        || '(' || quote_literal(request ->> 'stream') || ', ' || quote_literal(request ->> 'durable') || ');'
+$$;
+
+-- Says how to get the events after a place from the outbox.
+create or replace function inbox_advise_replay(stored timestamptz) returns text language sql stable as $$
+    select 'publish their rows again with "outbox-relay replay '
+        || coalesce('--from ' || to_char((stored - interval '1 hour') at time zone 'UTC', 'YYYY-MM-DD"T"HH24":"MI":"SS"Z"'), '--all')
+        || '": those events then come after newer ones'
+$$;
+
+-- Returns the step that creates or updates a durable consumer.
+create or replace function inbox_request_config(request jsonb, action text, config jsonb) returns jsonb language sql immutable as $$
+    select jsonb_build_object('step', 'request',
+        'api', 'CONSUMER.CREATE.' || (request ->> 'stream') || '.' || (request ->> 'durable') || coalesce('.' || (config ->> 'filter_subject'), ''),
+        'body', jsonb_build_object('stream_name', request -> 'stream', 'action', action, 'config', config)::text)
+$$;
+
+-- Sets the limits, but only at a start: processes with different options would change them back and forth.
+create or replace function inbox_set_limits(config jsonb, request jsonb) returns jsonb language sql immutable as $$
+    -- A backoff would replace ack_wait. With a max_deliver, an outage would lose events.
+    select case when (request -> 'is_start')::boolean
+        then config - 'backoff' || (request -> 'limits') || '{"ack_policy" : "explicit", "max_deliver" : -1}' else config end
+$$;
+
+create or replace function inbox_plan_creation(request jsonb) returns jsonb language plpgsql set search_path from current as $$
+declare
+    planned constant inbox_durables := inbox_find_planned(request);
+    config jsonb := planned.config;
+    notice text;
+begin
+    if config is null and not (request -> 'is_start')::boolean then
+        return inbox_step('missing');
+    elsif planned.id is null then
+        perform inbox_add_planned(request);
+        return inbox_step('again');
+    elsif config is null then
+        config := inbox_set_filters(jsonb_build_object('durable_name', request -> 'durable') || inbox_choose_start(request),
+            inbox_widest(inbox_texts(request -> 'subjects')));
+        if (inbox_find_previous(request)).id is not null then
+            notice := 'the durable consumer was missing, and is created again where the first one began. '
+                || 'If the stream has interest retention, it has lost the events since the deletion: replay them';
+        end if;
+    end if;
+    config := inbox_set_metadata(inbox_set_metadata(inbox_set_limits(config, request), 'inbox.id', planned.id::text), 'inbox.instance', inbox_instance());
+    return inbox_request_config(request, 'create', config) || jsonb_strip_nulls(jsonb_build_object('notice', notice));
+end $$;
+
+-- Carries out an operator's inbox_read_again. d's id is null if the durable consumer belongs to another database.
+create or replace function inbox_plan_rereading(d inbox_durables, request jsonb) returns jsonb language plpgsql set search_path from current as $$
+declare
+    info constant jsonb := request -> 'info';
+    place constant record := inbox_place(d.id);
+    retention constant text := request #>> '{stream_info, config, retention}';
+    start jsonb := jsonb_build_object('deliver_policy', 'by_start_sequence', 'opt_start_seq', place.sequence + 1);
+begin
+    if request -> 'stream_info' is null then
+        return inbox_step('read_stream');
+    elsif retention is null then
+        return inbox_step('stop', 'can''t read the stream again, since its info can''t be read: ' || (request #>> '{stream_info, error}')
+            || '. Allow the NATS user $JS.API.STREAM.INFO and $JS.API.CONSUMER.DELETE, as in deploy/nats/consumer.conf');
+    elsif retention <> 'limits' then
+        return inbox_step('stop', 'can''t read the stream again, since acks delete its messages. Run "' || inbox_statement('inbox_continue', request)
+            || '", and then ' || inbox_advise_replay(place.stored_at));
+    end if;
+    if d.id is null then
+        start := inbox_choose_start(request);
+    elsif place.sequence = 0 then
+        start := inbox_start(info);
+    end if;
+    perform inbox_go_back(d, request, inbox_get_filters(info -> 'config'), start);
+    return inbox_step('again') || jsonb_build_object('notice', 'reading the stream again, after message ' || coalesce(place.sequence, 0) || case
+        when (request #> '{stream_info, state, first_seq}')::bigint > coalesce(place.sequence, 0) + 1
+        then '. The stream no longer has all those messages, so also ' || inbox_advise_replay(place.stored_at) else '' end);
+end $$;
+
+-- Plans for a durable consumer that exists in NATS, and has no linked row.
+create or replace function inbox_plan_link(request jsonb) returns jsonb language plpgsql set search_path from current as $$
+declare
+    nats_id constant text := request #>> '{info, config, metadata, inbox.id}';
+    planned constant inbox_durables := inbox_find_planned(request);
+    reason text;
+begin
+    if planned.replaces = coalesce(nats_id, request #>> '{info, created}') then
+        return jsonb_build_object('step', 'request', 'api', 'CONSUMER.DELETE.' || planned.stream || '.' || planned.name,
+            'remedy', 'if the NATS user may not delete its durable consumer, run "nats consumer rm '
+                || inbox_shell_word(planned.stream) || ' ' || inbox_shell_word(planned.name) || ' --force" as one who may, and the library creates it again');
+    end if;
+    -- NATS was restored, or another account has a durable consumer with the same names.
+    update inbox_durables set state = 'linked' where id::text = nats_id and state = 'replaced';
+    if found then
+        return inbox_step('again');
+    elsif planned.id is null then
+        perform inbox_add_planned(request);
+        return inbox_step('again');
+    elsif nats_id is null or nats_id = planned.id::text or planned.decision = 'continue' then
+        perform inbox_link(planned, request);
+        return inbox_step('again');
+    elsif planned.decision = 'read again' then
+        return inbox_plan_rereading(null, request);
+    end if;
+    reason := 'the durable consumer belongs to another database, or this one was restored or has new tables. '
+        || 'If another service uses it, give this one another name. Otherwise run "' || inbox_statement('inbox_read_again', request)
+        || '" to handle the events that this database lacks, or "' || inbox_statement('inbox_continue', request) || '" to go on without them';
+    update inbox_durables set stop_reason = reason where id = planned.id and stop_reason is distinct from reason;
+    return inbox_step('stop', reason);
+end $$;
+
+-- Stops the durable consumer if the database lacks effects, and follows the operator's decision. It returns null if events may be handled.
+create or replace function inbox_plan_recovery(d inbox_durables, request jsonb) returns jsonb language plpgsql set search_path from current as $$
+declare
+    info constant jsonb := request -> 'info';
+    place record;
+begin
+    if d.decision = 'read again' then
+        return inbox_plan_rereading(d, request);
+    elsif d.decision = 'continue' and info #>> '{config, metadata, inbox.id}' is distinct from d.id::text then
+        return inbox_request_config(request, 'update', inbox_set_metadata(info -> 'config', 'inbox.id', d.id::text));
+    elsif d.decision = 'continue' then
+        perform inbox_reset_place(d.id, info);
+        update inbox_durables set stop_reason = null, decision = null where id = d.id;
+        return inbox_step('again');
+    elsif d.stop_reason is not null then
+        return inbox_step('stop', d.stop_reason);
+    elsif not inbox_lacks_effects(d, info) then
+        return null;
+    end if;
+    place := inbox_place(d.id);
+    update inbox_durables set stop_reason = 'this database lacks the effects of acknowledged events, among the messages ' || place.sequence + 1
+        || ' to ' || (info #>> '{ack_floor, stream_seq}') || ': it was restored, has failed over, or is a copy. Unless it is a copy, run "'
+        || inbox_statement('inbox_read_again', request) || '" to handle them, or "' || inbox_statement('inbox_continue', request)
+        || '" to go on without them. If the outbox was restored, too, first see docs/restoring.md'
+    where id = d.id;
+    return inbox_step('again');
+end $$;
+
+-- Goes back if the new filters bring a subject whose events the durable consumer has skipped. It returns null if an update will do.
+create or replace function inbox_plan_return(d inbox_durables, request jsonb, filters text[]) returns jsonb
+language plpgsql set search_path from current as $$
+declare
+    info constant jsonb := request -> 'info';
+    missed_from constant bigint := inbox_find_missed(d.id, filters);
+    -- Its first subject may have been a typo.
+    is_unused constant boolean := (inbox_place(d.id)).delivery = 0 and (info #> '{ack_floor, consumer_seq}')::bigint = 0
+        and exists (select from unnest(filters) as filter where not inbox_any_covers(inbox_get_filters(info -> 'config'), filter));
+    retention constant text := request #>> '{stream_info, config, retention}';
+    start jsonb := inbox_start(info);
+begin
+    if missed_from is null and not is_unused then
+        return null;
+    elsif request -> 'stream_info' is null then
+        return inbox_step('read_stream');
+    elsif (request #> '{stream_info, state, last_seq}')::bigint < coalesce(missed_from, 1) then
+        return null;
+    elsif retention is null or retention = 'interest' then
+        -- Add the subject all the same, so that the stream keeps its new events.
+        update inbox_durables set stop_reason = 'a subject is back, and its events from message ' || missed_from || ' on were skipped. ' || case
+                when retention is null then 'The stream''s info can''t be read: ' || (request #>> '{stream_info, error}')
+                else 'The stream has interest retention, so it no longer has them' end
+            || '. Run "' || inbox_statement('inbox_continue', request) || '", and then ' || inbox_advise_replay(null)
+        where id = d.id and missed_from is not null;
+        return null;
+    end if;
+    if not is_unused and missed_from > 1 and retention = 'limits' then
+        start := jsonb_build_object('deliver_policy', 'by_start_sequence', 'opt_start_seq', least(missed_from, (inbox_place(d.id)).sequence + 1));
+    end if;
+    perform inbox_record_filters(d, filters, coalesce(case when not is_unused then missed_from end, 0));
+    perform inbox_go_back(d, request, filters, start);
+    return inbox_step('again') || jsonb_build_object('notice', 'reading the stream again, for the skipped events of a subject that is new or back'
+        || case when retention = 'limits' and (request #> '{stream_info, state, first_seq}')::bigint > missed_from
+            then '. The stream no longer has them all, so also ' || inbox_advise_replay(null) else '' end);
+end $$;
+
+-- Brings the filters, the limits and the metadata up to date. It returns null if they are.
+create or replace function inbox_plan_update(d inbox_durables, request jsonb, wanted text[]) returns jsonb
+language plpgsql set search_path from current as $$
+declare
+    info constant jsonb := request -> 'info';
+    old_filters constant text[] := inbox_get_filters(info -> 'config');
+    filters constant text[] := inbox_choose_filters(request, wanted);
+    config jsonb := inbox_set_metadata(inbox_set_limits(inbox_set_filters(info -> 'config', filters), request), 'inbox.id', d.id::text);
+    step jsonb;
+    has_changed boolean;
+begin
+    -- Somebody else may have taken a subject out of the filters.
+    update inbox_subjects set dropped_at = (inbox_place(d.id)).sequence + 1
+    where durable = d.id and dropped_at is null and not inbox_any_covers(old_filters, subject);
+    if found then
+        return inbox_step('again');
+    end if;
+    step := inbox_plan_return(d, request, filters);
+    if step is not null then
+        return step;
+    end if;
+    if config #> '{metadata, inbox.id}' = info #> '{config, metadata, inbox.id}'
+        and exists (select from unnest(old_filters) as filter where not inbox_any_covers(filters, filter))
+    then
+        if request -> 'stream_info' is null then
+            return inbox_step('read_stream');
+        end if;
+        update inbox_durables set retention = request #>> '{stream_info, config, retention}' where id = d.id;
+    end if;
+    has_changed := inbox_record_filters(d, filters, case when old_filters = filters then 0 else (info #> '{delivered, stream_seq}')::bigint + 1 end);
+
+    -- An ack from before a failover can still be on its way. So keep comparing until no ack is due, or a process has proven its order.
+    if config #> '{metadata, inbox.instance}' is null or (info -> 'num_ack_pending')::int = 0
+        or (inbox_place(d.id)).placed_at > pg_postmaster_start_time()
+    then
+        config := inbox_set_metadata(config, 'inbox.instance', inbox_instance());
+    end if;
+    if config <> info -> 'config' then
+        return inbox_request_config(request, 'update', config) || case when filters = old_filters then '{}' else jsonb_build_object(
+            'notice', 'changing the durable consumer''s filters from ' || array_to_string(old_filters, ' ') || ' to ' || array_to_string(filters, ' ')) end;
+    end if;
+    return case when has_changed then inbox_step('again') end;
+end $$;
+
+create or replace function inbox_choose_step(request jsonb) returns jsonb language plpgsql set search_path from current as $$
+declare
+    info constant jsonb := nullif(request -> 'info', 'null');
+    nats_id constant text := info #>> '{config, metadata, inbox.id}';
+    own text[] := inbox_widest(inbox_texts(request -> 'subjects'));
+    d inbox_durables;
+    wanted text[];
+    conflict text := inbox_find_conflict(own, own);
+    step jsonb;
+begin
+    perform inbox_require_flush();
+    -- These fail if a table is gone.
+    perform from unnest('{inbox, dead_letters, inbox_leases, inbox_subjects, inbox_announcements, inbox_places}'::text[]) as name where name::regclass is null;
+    if conflict is not null then
+        return inbox_step('fail', conflict);
+    elsif info is null then
+        return inbox_plan_creation(request);
+    elsif info #>> '{config, deliver_subject}' is not null or (info #> '{config, headers_only}')::boolean then
+        return inbox_step('fail', 'the durable consumer pushes its messages, or leaves out their payloads: give this one another name');
+    elsif not (request -> 'is_start')::boolean and (coalesce((info #> '{config, max_ack_pending}')::int, 0) < 1 or (info #> '{config, max_deliver}')::int > 0) then
+        return inbox_step('fail', 'its max_ack_pending or max_deliver was changed: restart this service, which resets them');
+    end if;
+
+    -- A durable consumer that is being taken over doesn't have its row's id yet.
+    select * into d from inbox_durables where (stream, name) = (request ->> 'stream', request ->> 'durable') and state = 'linked'
+        and (id::text = nats_id or created = info ->> 'created' and (nats_id is null or decision = 'continue'))
+    order by added_at desc limit 1;
+    if not found then
+        return inbox_plan_link(request);
+    elsif d.consumer <> request ->> 'consumer' and (request -> 'is_start')::boolean then
+        update inbox_durables set consumer = request ->> 'consumer', pruned_until = null where id = d.id; -- all events are new to it
+        return inbox_step('again');
+    end if;
+
+    perform inbox_announce(d.id, request ->> 'process', own);
+    wanted := inbox_announced(d.id);
+    conflict := inbox_find_conflict(own, inbox_widest(wanted));
+    if conflict is not null then
+        return inbox_step('fail', conflict);
+    end if;
+    step := coalesce(inbox_plan_recovery(d, request), inbox_plan_update(d, request, wanted));
+    if step is not null then
+        return step;
+    end if;
+
+    if info #>> '{config, metadata, inbox.instance}' = inbox_instance() and pg_try_advisory_xact_lock(inbox_lock_key(d.stream, d.name)) then
+        perform inbox_advance_place(locked, info) from inbox_durables as locked where id = d.id;
+    end if;
+    if inbox_is_operators_list(info -> 'config', wanted) then
+        own := inbox_get_filters(info -> 'config');
+    end if;
+    return jsonb_build_object('step', 'ready', 'durable_id', d.id, 'instance', inbox_instance(),
+        'subjects', own,
+        'unwanted', array(select filter from unnest(inbox_get_filters(info -> 'config')) as filter where not inbox_any_covers(wanted || own, filter)),
+        'has_retries', exists (select from dead_letters where consumer = request ->> 'consumer' and retry));
+end $$;
+
+-- Returns the next step of a check, as JSON. The request is JSON with these members:
+--
+--     consumer, stream, durable  the names
+--     process                    a random id
+--     subjects                   the process's own, with ">" for all
+--     from                       the time at which a new durable consumer begins, or null
+--     limits                     ack_wait and max_ack_pending, as in a config
+--     is_start                   true until the process has had its first "ready"
+--     drop                       the filters that the process has seen unwanted for 30 s
+--     held                       the number of messages that it holds
+--     info                       the durable consumer's, or null if NATS has none
+create or replace function inbox_plan(request text) returns text language sql set search_path from current as $$
+    select inbox_choose_step(request::jsonb)::text
+$$;
