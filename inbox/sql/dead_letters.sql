@@ -98,6 +98,6 @@ begin
     -- The replay of a dead letter has failed. The letter keeps its id, and so stays before its followers.
     update dead_letters set header = inbox_json(headers), payload = coalesce(message_payload, ''), error = encode(cause, 'escape'),
         failed_at = now(), retry = false, is_follower = false
-    where parsed.is_replay and cause is not null and id = (inbox_find_letter(consumer_name, key_source, key_id, key_version)).id;
+    where parsed.is_replay and cause is not null and id = inbox_find_letter(consumer_name, key_source, key_id, key_version);
     return found;
 end $$;

@@ -1,8 +1,9 @@
 // Recorder runs the inbox for tests and benchmarks. It inserts each event's payload into the table effects, and ignores a unique
 // violation, as a careless handler might. It installs nothing. recorder.ts does the same in TypeScript.
 //
-// STREAM, SCHEMA, TIMEOUT_MILLIS and BATCH are optional. With WHOLE_BATCH, it inserts a batch with one statement. With QUIET, it prints no outcomes.
-// With ALL_SUBJECTS, it has no filter. It refuses events of the type malformed, and misuses its transaction for some other types.
+// STREAM, SUBJECTS, DOMAIN, SCHEMA, TIMEOUT_MILLIS and BATCH are optional. With WHOLE_BATCH, it inserts a batch with one statement. With
+// QUIET, it prints no outcomes. With ALL_SUBJECTS, it has no filter. With FROM_NOW, it skips older events. KEY_HEADER names the header with
+// the order key. It refuses events of the type malformed, and the types in insertEffect make it do other odd things.
 package main
 
 import (
@@ -15,6 +16,7 @@ import (
 	"os"
 	"os/signal"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -35,6 +37,9 @@ func main() {
 	nc, err := nats.Connect(os.Getenv("NATS_URL"), nats.MaxReconnects(-1), nats.ReconnectWait(100*time.Millisecond))
 	must(err)
 	js, err := jetstream.New(nc)
+	if domain := os.Getenv("DOMAIN"); domain != "" {
+		js, err = jetstream.NewWithDomain(nc, domain)
+	}
 	must(err)
 	consumer := inbox.Consumer{Name: "recorder", Stream: cmp.Or(os.Getenv("STREAM"), "EVENTS"), Subject: "events.order.placed", DB: db,
 		Schema: os.Getenv("SCHEMA"), Batch: readNumber("BATCH"), Timeout: time.Duration(readNumber("TIMEOUT_MILLIS")) * time.Millisecond}
@@ -43,8 +48,15 @@ func main() {
 	} else {
 		consumer.Do = insertEffect
 	}
-	if os.Getenv("ALL_SUBJECTS") != "" {
+	if os.Getenv("ALL_SUBJECTS") != "" || os.Getenv("SUBJECTS") != "" {
 		consumer.Subject = ""
+		consumer.Subjects = strings.Fields(os.Getenv("SUBJECTS"))
+	}
+	if os.Getenv("FROM_NOW") != "" {
+		consumer.From = time.Now()
+	}
+	if name := os.Getenv("KEY_HEADER"); name != "" {
+		consumer.Key = func(e inbox.Event) string { return e.Header.Get(name) }
 	}
 	if os.Getenv("QUIET") == "" {
 		consumer.OnOutcome = func(o inbox.Outcome) { log.Printf("outcome %s %s", o.Result, o.Event.ID) }
@@ -53,8 +65,27 @@ func main() {
 }
 
 func insertEffect(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
-	if e.Type == "malformed" {
+	switch e.Type {
+	case "malformed":
 		return fmt.Errorf("check the type: %w", inbox.ErrMalformed)
+	case "panic":
+		panic("a bug")
+	case "insert after a rollback":
+		_, _ = tx.Exec(ctx, `rollback`)
+	case "insert after a failed commit":
+		_, _ = tx.Exec(ctx, `commit`)
+	case "NUL in the statement":
+		_, err := tx.Exec(ctx, "select '\x00'")
+		return err
+	case "too large for COPY":
+		_, err := tx.CopyFrom(ctx, pgx.Identifier{"small"}, []string{"n"}, pgx.CopyFromRows([][]any{{1 << 40}}))
+		return err
+	case "too large for a batch":
+		var batch pgx.Batch
+		batch.Queue(`insert into small values ($1)`, 1<<40)
+		return tx.SendBatch(ctx, &batch).Close()
+	case "echo":
+		log.Printf("echo %x %x %x", e.Subject, e.Header["Odd"], []byte(e.Data))
 	}
 	_, err := tx.Exec(ctx, `insert into effects (payload) values ($1)`, e.Data)
 	if pgErr, ok := errors.AsType[*pgconn.PgError](err); ok && pgErr.Code == "23505" {

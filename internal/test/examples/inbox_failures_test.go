@@ -87,11 +87,11 @@ func checkOutagesMakeNoDeadLetters(l *inboxLab) {
 	}
 	l.require(0, `select count(*) from dead_letters`)
 
-	l.exec(`alter table dead_letters rename to saved`)
+	l.exec(`alter table dead_letters add constraint closed check (false)`)
 	l.send(nats.Header{"ce-id": {"malformed"}}, "{")
 	l.sendOrder("later")
 	p.WaitLog("its dead letter can't be saved")
-	l.exec(`alter table saved rename to dead_letters`)
+	l.exec(`alter table dead_letters drop constraint closed`)
 	l.requireMails("table partition connection later")
 	l.require(1, `select count(*) from dead_letters`)
 }
@@ -210,10 +210,10 @@ func checkRecreatedConsumer(l *inboxLab) {
 		l.Error("exit code 0 after the consumer was replaced")
 	}
 
-	// The consumer's database goes back, as in docs/restoring.md.
+	// The first durable consumer began at the second message, and so does the next.
 	l.exec(`truncate inbox, mails`)
 	l.readStreamAgain()
-	l.requireMails("Ada Ben")
+	l.requireMails("Ben")
 }
 
 func checkWrappedMalformed(l *inboxLab) {
@@ -232,8 +232,8 @@ func checkAllSubjects(l *inboxLab) {
 		p := l.startProgram(l.recorder, map[string]string{"ALL_SUBJECTS": "1"})
 		l.awaitCount(n, `select count(*) from effects`)
 		l.stop(p)
-		if strings.Contains(p.Logs(), "replacing") {
-			l.Errorf("start %d replaces the filter", n)
+		if strings.Contains(p.Logs(), "filters") {
+			l.Errorf("start %d changes the filters", n)
 		}
 	}
 }
@@ -264,4 +264,42 @@ func checkHandlerMayReleaseItsConnection(l *inboxLab) {
 	l.sendNumbered(2, 3, 0)
 	l.startProgram(l.recorder, nil)
 	l.requireNumberedEffects(3)
+}
+
+// After a rollback, each statement would commit by itself, at every attempt.
+func checkWritesAfterRollback(l *inboxLab) {
+	for _, kind := range []string{"insert after a rollback", "insert after a failed commit"} {
+		l.must(l.js.DeleteStream(l.Context(), "EVENTS"))
+		l.createStream(jetstream.LimitsPolicy)
+		l.sendEvent("events.order.placed", "odd", "ce-type", kind)
+		p := l.startRecorder()
+		l.awaitFailures(p, 2)
+		l.stop(p)
+		l.require(0, `select count(*) from effects`)
+		if !strings.Contains(p.Logs(), "the handler must not end its transaction") {
+			l.Errorf("the log doesn't explain the %s", kind)
+		}
+	}
+}
+
+func checkValuesThatCannotBeStored(l *inboxLab) {
+	l.exec(`create table small (n int)`)
+	kinds := []string{"NUL in the statement", "too large for COPY", "too large for a batch"}
+	for _, kind := range kinds {
+		l.sendEvent("events.order.placed", kind, "ce-type", kind)
+	}
+	l.sendPlaced("later")
+	l.startRecorder()
+	l.requireHandled("later")
+	l.require(len(kinds), `select count(*) from dead_letters`)
+}
+
+func checkPanic(l *inboxLab) {
+	l.sendEvent("events.order.placed", "event_7", "ce-type", "panic")
+	p := l.startRecorder()
+	l.awaitFailures(p, 2)
+	l.stop(p)
+	if !strings.Contains(p.Logs(), "event_7") || !strings.Contains(p.Logs(), "a bug") {
+		l.Error("the log lacks the event or the cause")
+	}
 }

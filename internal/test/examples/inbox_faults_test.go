@@ -1,13 +1,12 @@
 package examples
 
-// This file runs replicas of the recorder on numbered events, and requires each effect once and in order.
+// This file runs replicas of the recorder under seeded faults, and requires each effect once and in order.
 
 import (
 	"context"
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"net/url"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -21,49 +20,46 @@ import (
 	"outbox-relay/internal/test/testenv/pgserver"
 )
 
-// requireNumberedEffects waits for the effect of event n. The effects must then be those of the events 1 to n, in that order.
-func (s *shop) requireNumberedEffects(n int) {
-	s.Helper()
-	testenv.Eventually(s, fmt.Sprint("the effect of event ", n), func() bool { return s.count(`select count(*) from effects where (payload -> 'n')::int = $1`, n) > 0 })
-	misplaced := s.count(`select count(*) from (select (payload -> 'n')::int <> row_number() over (order by number) as is_misplaced from effects) as e where is_misplaced`)
-	if effects := s.count(`select count(*) from effects`); effects != n || misplaced > 0 {
-		s.Errorf("%d events have %d effects, of which %d are out of order", n, effects, misplaced)
-	}
-	s.require(0, `select count(*) from dead_letters`)
-}
+// maxPause is how long a consumer may pause after a fault has ended.
+const maxPause = 20 * time.Second
 
-// sendNumbered publishes the events from first to last. Each payload has so many bytes of padding.
-func (s *shop) sendNumbered(first, last, padding int) {
-	s.Helper()
-	for n := first; n <= last; n++ {
-		s.send(nats.Header{"ce-id": {fmt.Sprint(n)}}, fmt.Sprintf(`{"n": %d}%s`, n, strings.Repeat(" ", padding)))
-	}
+// trialVariant describes the servers and the consumer of a trial.
+type trialVariant struct {
+	natsVersion string
+	nodes       int
+	retention   jetstream.RetentionPolicy
+	batch       int
 }
 
 // faultTrial has two replicas, each behind proxies of its own, and a publisher that never pauses.
 type faultTrial struct {
 	*inboxLab
-	server   *testenv.NATSProcess
+	trialVariant
+	postgres *pgserver.Cluster
+	servers  []*testenv.NATSProcess
 	random   *rand.Rand
 	replicas [2]replica
+	// released is the recorder of the last release.
+	released []string
 	// published is the number of the last event that the stream has acknowledged.
 	published atomic.Int64
 }
 
 type replica struct {
 	process            *testenv.Process
+	server             *testenv.NATSProcess
 	toPostgres, toNATS *testenv.Proxy
 }
 
-// inboxFaults each hit one replica, or the server of both.
+// inboxFaults each hit one replica, or a server of both. A fault has ended when its function returns.
 var inboxFaults = map[string]func(*faultTrial, *replica){
 	"kill -9": func(f *faultTrial, r *replica) {
 		r.process.Kill()
-		f.start(r)
+		f.start(r, f.recorder)
 	},
 	"restart": func(f *faultTrial, r *replica) {
 		f.stop(r.process)
-		f.start(r)
+		f.start(r, f.recorder)
 	},
 	"SIGSTOP": func(f *faultTrial, r *replica) {
 		r.process.Freeze()
@@ -72,19 +68,73 @@ var inboxFaults = map[string]func(*faultTrial, *replica){
 	},
 	"cut from Postgres": func(_ *faultTrial, r *replica) { r.toPostgres.Cut() },
 	"cut from NATS":     func(_ *faultTrial, r *replica) { r.toNATS.Cut() },
-	"a process that dies with one message": func(f *faultTrial, _ *replica) {
-		testenv.Eventually(f, "a delivery", f.takeOneMessage)
+	"slow link": func(f *faultTrial, r *replica) {
+		r.toNATS.Throttle(20_000)
+		r.toNATS.Delay(20 * time.Millisecond)
+		f.awaitEffects(20)
+		r.toNATS.Throttle(0)
+		r.toNATS.Delay(0)
 	},
-	"kill -9 of NATS": func(f *faultTrial, _ *replica) {
-		f.server.Kill()
-		f.server.Start()
+	"stray reader": func(f *faultTrial, _ *replica) {
+		for range 2 {
+			testenv.Eventually(f, "a delivery", f.takeOneMessage)
+		}
+	},
+	"kill -9 of NATS": func(f *faultTrial, r *replica) {
+		r.server.Kill()
+		r.server.Start()
+		f.awaitJetStream()
+	},
+	"NATS server cut off": func(f *faultTrial, r *replica) {
+		r.server.CutOff()
+		f.awaitProgressAfterElections()
+		r.server.Rejoin()
+		f.awaitJetStream()
+	},
+	// The server has synchronous_commit=off.
+	"crash of Postgres": func(f *faultTrial, _ *replica) {
+		f.must(f.postgres.Stop(f.Context(), pgserver.Immediate))
+		f.must(f.postgres.Restart(f.Context()))
+		f.sql = f.connect()
+	},
+	"synchronous standby away": func(f *faultTrial, _ *replica) {
+		end := f.awaitAbsentStandby()
+		testenv.Eventually(f, "a commit that waits", func() bool { return f.count(`select count(*) from pg_stat_activity where wait_event = 'SyncRep'`) > 0 })
+		end()
+	},
+	"restore": func(f *faultTrial, r *replica) {
+		backup := f.dumpDatabase(f.postgres)
+		f.awaitProgress()
+		f.awaitProgress() // the acks of the first hundred have arrived
+		for i := range f.replicas {
+			f.replicas[i].process.Kill()
+		}
+		f.restoreDatabase(f.postgres, backup)
+		for i := range f.replicas {
+			f.launch(&f.replicas[i], f.recorder)
+		}
+		f.runPrintedStatement(r.process, "inbox_read_again")
+		for i := range f.replicas {
+			f.replicas[i].process.WaitLog("consuming")
+		}
+	},
+	"rollback, and a rolling deploy": func(f *faultTrial, _ *replica) {
+		for _, program := range [][]string{f.released, f.recorder} {
+			for i := range f.replicas {
+				f.stop(f.replicas[i].process)
+				f.start(&f.replicas[i], program)
+				f.awaitProgress()
+			}
+		}
+		// While the inbox has recent claims without a place, it can't notice a restore.
+		f.exec(`update inbox set handled_at = handled_at - interval '2 minutes' where stored_at is null`)
 	},
 }
 
 func TestInboxKeepsOrderUnderFaults(t *testing.T) {
 	testenv.CI(t)
 	t.Parallel()
-	runFaultTrial(t, buildInboxInGo(t), "", jetstream.LimitsPolicy, 20)
+	runFaultTrial(t, buildInboxInGo(t), trialVariant{nodes: 1, batch: 20})
 }
 
 func TestInboxKeepsOrderUnderFaultsInAllVariants(t *testing.T) {
@@ -92,49 +142,83 @@ func TestInboxKeepsOrderUnderFaultsInAllVariants(t *testing.T) {
 	t.Parallel()
 	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
 		for _, version := range []string{"", testenv.OldestNATS} {
-			for _, retention := range []jetstream.RetentionPolicy{jetstream.LimitsPolicy, jetstream.WorkQueuePolicy} {
-				for _, batch := range []int{1, 20} {
-					t.Run(fmt.Sprintf("NATS %s %s batch %d", version, retention, batch), func(t *testing.T) {
-						t.Parallel()
-						runFaultTrial(t, programs, version, retention, batch)
-					})
-				}
+			for _, v := range []trialVariant{
+				{version, 1, jetstream.LimitsPolicy, 1},
+				{version, 1, jetstream.WorkQueuePolicy, 20},
+				{version, 3, jetstream.LimitsPolicy, 20},
+				{version, 3, jetstream.WorkQueuePolicy, 1},
+			} {
+				t.Run(fmt.Sprintf("NATS %s, %d nodes, %s, batch %d", v.natsVersion, v.nodes, v.retention, v.batch), func(t *testing.T) {
+					t.Parallel()
+					runFaultTrial(t, programs, v)
+				})
 			}
 		}
 	})
 }
 
 // runFaultTrial causes each fault INBOX_ROUNDS times. INBOX_SEED chooses their order, and the replica that each one hits.
-func runFaultTrial(t *testing.T, programs inboxPrograms, natsVersion string, retention jetstream.RetentionPolicy, batch int) {
-	f := &faultTrial{inboxLab: newInboxLab(setupWithoutOutbox(t), programs, batch), random: rand.New(rand.NewPCG(testenv.Number[uint64](t, "INBOX_SEED", 1), 0))}
-	f.server = testenv.NATSProcesses(t, testenv.NATSBinary(t, natsVersion), 1)[0]
-	nc, err := nats.Connect(f.server.URL(), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond))
-	f.must(err)
-	defer nc.Close()
-	f.js, err = jetstream.New(nc)
-	f.must(err)
-	f.createStream(retention)
-	f.exec(`create sequence attempts;
-		create function fail_sometimes() returns trigger language plpgsql as $$ begin
-			if nextval('attempts') % 300 = 0 then raise 'a passing error'; end if; return new; end $$;
-		create trigger fail_sometimes before insert on effects for each row execute function fail_sometimes()`)
-	database, err := url.Parse(f.url)
-	f.must(err)
-	for i := range f.replicas {
-		f.replicas[i] = replica{toPostgres: testenv.NewProxy(t, database.Host), toNATS: testenv.NewProxy(t, f.server.Addr())}
-		f.start(&f.replicas[i])
+func runFaultTrial(t *testing.T, programs inboxPrograms, variant trialVariant) {
+	f := setupFaultTrial(t, programs, variant)
+	faults := maps.Clone(inboxFaults)
+	if variant.nodes == 1 {
+		delete(faults, "NATS server cut off")
 	}
-
-	stopPublisher := f.repeatUntilStopped(2*time.Millisecond, f.publishNext)
-	names := slices.Repeat(slices.Sorted(maps.Keys(inboxFaults)), testenv.Number(t, "INBOX_ROUNDS", 2))
+	if variant.retention != jetstream.LimitsPolicy {
+		delete(faults, "restore") // the stream no longer has the events
+	}
+	names := slices.Repeat(slices.Sorted(maps.Keys(faults)), testenv.Number(t, "INBOX_ROUNDS", 1))
 	f.random.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
+
+	stopPublisher := f.repeatUntilStopped(5*time.Millisecond, f.publishNext)
+	f.awaitProgress()
 	for _, name := range names {
+		began := time.Now()
+		faults[name](f, &f.replicas[f.random.IntN(2)])
+		ended := time.Now()
 		f.awaitProgress()
-		inboxFaults[name](f, &f.replicas[f.random.IntN(2)])
+		t.Logf("%s took %s, and 100 more effects %s", name, ended.Sub(began).Round(time.Millisecond), time.Since(ended).Round(time.Millisecond))
 	}
 	stopPublisher()
 	t.Logf("%d events, %d faults", f.published.Load(), len(names))
 	f.requireNumberedEffects(int(f.published.Load()))
+}
+
+func setupFaultTrial(t *testing.T, programs inboxPrograms, variant trialVariant) *faultTrial {
+	f := &faultTrial{trialVariant: variant, released: programs.buildReleasedRecorder(t)}
+	f.random = rand.New(rand.NewPCG(testenv.Number[uint64](t, "INBOX_SEED", 1), 0))
+	f.postgres = testenv.OwnPostgres(t, map[string]string{"synchronous_commit": "off", "wal_writer_delay": "10s"})
+	f.inboxLab = newInboxLab(setupOn(t, f.postgres.URL("postgres")), programs, variant.batch)
+	f.servers = f.useNATSProcesses(variant.natsVersion, variant.nodes, variant.retention)
+	f.exec(`set synchronous_commit = local; create sequence attempts;
+		create function fail_sometimes() returns trigger language plpgsql as $$ begin
+			if nextval('public.attempts') % 300 = 0 then raise 'a passing error'; end if; return new; end $$;
+		create trigger fail_sometimes before insert on effects for each row execute function fail_sometimes()`)
+	for i := range f.replicas {
+		r := &f.replicas[i]
+		r.server = f.servers[i%len(f.servers)]
+		r.toPostgres = testenv.NewProxy(t, fmt.Sprint("127.0.0.1:", f.postgres.Port()))
+		r.toNATS = testenv.NewProxy(t, r.server.Addr())
+		f.start(r, f.recorder)
+	}
+	return f
+}
+
+// useNATSProcesses replaces the lab's NATS server. The lab's own client uses the last node.
+func (l *inboxLab) useNATSProcesses(version string, nodes int, retention jetstream.RetentionPolicy) []*testenv.NATSProcess {
+	servers := testenv.NATSProcesses(l, testenv.NATSBinary(l, version), nodes)
+	nc, err := nats.Connect(servers[nodes-1].URL(), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond))
+	l.must(err)
+	l.Cleanup(nc.Close)
+	l.js, err = jetstream.New(nc)
+	l.must(err)
+	testenv.Eventually(l, "the stream", func() bool {
+		ctx, cancel := context.WithTimeout(l.Context(), 2*time.Second)
+		defer cancel()
+		_, err := l.js.CreateStream(ctx, jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.*.*"}, Retention: retention, Replicas: nodes})
+		return err == nil
+	})
+	return servers
 }
 
 // takeOneMessage pulls a message for the replicas' durable consumer, and never answers. It reports whether it got one.
@@ -148,22 +232,34 @@ func (f *faultTrial) takeOneMessage() bool {
 	return err == nil
 }
 
-func (f *faultTrial) start(r *replica) {
-	database, err := url.Parse(f.url)
-	f.must(err)
-	database.Host = r.toPostgres.Addr()
-	testenv.Eventually(f, "JetStream", func() bool {
-		ctx, cancel := context.WithTimeout(f.Context(), time.Second)
-		defer cancel()
-		_, err := f.js.Stream(ctx, "EVENTS")
-		return err == nil
-	})
-	r.process = f.startProgram(f.recorder, map[string]string{"DATABASE_URL": database.String(), "NATS_URL": "nats://" + r.toNATS.Addr(),
-		"TIMEOUT_MILLIS": "1000", "QUIET": "1"})
+// awaitJetStream waits until every server answers for the stream.
+func (f *faultTrial) awaitJetStream() {
+	for _, server := range f.servers {
+		testenv.Eventually(f, "JetStream", func() bool {
+			nc, err := nats.Connect(server.URL())
+			if err != nil {
+				return false
+			}
+			defer nc.Close()
+			answer, err := nc.Request("$JS.API.STREAM.INFO.EVENTS", nil, time.Second)
+			return err == nil && !strings.Contains(string(answer.Data), `"error"`)
+		})
+	}
+}
+
+func (f *faultTrial) start(r *replica, program []string) {
+	f.launch(r, program)
 	r.process.WaitLog("consuming")
 }
 
-// publishNext tries until the stream has the next event. If an answer is lost, the stream may get it twice.
+func (f *faultTrial) launch(r *replica, program []string) {
+	f.awaitJetStream()
+	r.process = f.startProgram(program, map[string]string{"DATABASE_URL": "postgres://postgres@" + r.toPostgres.Addr() + "/postgres",
+		"NATS_URL": "nats://" + r.toNATS.Addr(), "TIMEOUT_MILLIS": "1000", "QUIET": "1"})
+}
+
+// publishNext tries until the stream has the next event. If an answer is lost, the stream may get it twice. A message that the filter skips
+// follows it, so that the ack floor passes messages without an effect.
 func (f *faultTrial) publishNext(ctx context.Context) error {
 	n := f.published.Load() + 1
 	for {
@@ -172,101 +268,23 @@ func (f *faultTrial) publishNext(ctx context.Context) error {
 		cancel()
 		if err == nil || f.Context().Err() != nil {
 			f.published.Store(n)
+			_ = f.js.Conn().Publish("events.user.created", nil)
 			return err
 		}
 	}
 }
 
-func (f *faultTrial) awaitProgress() {
+func (f *faultTrial) awaitProgress() { f.awaitEffects(100) }
+
+// awaitEffects waits for so many more effects. The first must come within maxPause.
+func (f *faultTrial) awaitEffects(more int) {
 	before := f.count(`select count(*) from effects`)
-	testenv.Eventually(f, "more effects", func() bool { return f.count(`select count(*) from effects`) > before+100 })
+	testenv.EventuallyWithin(f, maxPause, "the next effect", func() bool { return f.count(`select count(*) from effects`) > before })
+	testenv.Eventually(f, "more effects", func() bool { return f.count(`select count(*) from effects`) > before+more })
 }
 
-// A rolling deploy goes from the inbox of 1.1.0 to the library, then turns batches on, and then off again.
-func TestInboxDeploysBesideOtherVersions(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
-		l := newInboxLab(setupWithoutOutbox(t), programs, 1)
-		l.restoreReleasedTables()
-		l.exec(`create view effects as select number, jsonb_build_object('n', order_id) as payload from mails`)
-		var published atomic.Int64
-		awaitMoreMails := func() {
-			goal := published.Load() + 300
-			testenv.Eventually(t, "more mails", func() bool { return l.count(`select count(*) from mails`) > int(goal) })
-		}
-		old := l.startProgram(l.buildReleasedEmail(t), nil)
-		stopPublisher := l.repeatUntilStopped(5*time.Millisecond, func(ctx context.Context) error {
-			n := int(published.Add(1))
-			_, err := l.js.PublishMsg(ctx, &nats.Msg{Subject: "events.order.placed", Header: nats.Header{"ce-id": {fmt.Sprint(n)}}, Data: []byte(formatOrder(n, "Ada"))})
-			return err
-		})
-		for _, batch := range []string{"1", "20", "1"} {
-			awaitMoreMails()
-			next := l.startProgram(l.email, map[string]string{"BATCH": batch})
-			next.WaitLog("consuming")
-			awaitMoreMails()
-			l.stop(old)
-			old = next
-		}
-		stopPublisher()
-		l.requireNumberedEffects(int(published.Load()))
-	})
-}
-
-// Twice a batch of these exceeds the 64 MiB at which NATS disconnects a slow client.
-func TestInboxTakesLargePayloadsInBatches(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
-		l := newInboxLab(setupWithoutOutbox(t), programs, 100)
-		l.sendNumbered(1, 250, 1_000_000)
-		proxy := testenv.NewProxy(t, strings.TrimPrefix(l.nats.URL(), "nats://"))
-		proxy.Throttle(50 << 20)
-		l.startProgram(l.recorder, map[string]string{"WHOLE_BATCH": "1", "NATS_URL": "nats://" + proxy.Addr()})
-		l.requireNumberedEffects(250)
-		if slow := l.nats.Server().NumSlowConsumers(); slow > 0 {
-			t.Errorf("NATS has disconnected the consumer %d times", slow)
-		}
-	})
-}
-
-// The standby lacks the last commits, whose messages are acknowledged. The steps for that are in docs/restoring.md.
-func TestInboxAfterFailoverOfItsDatabase(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
-		primary := testenv.OwnPostgres(t, nil)
-		l := newInboxLab(setupOn(t, primary.URL("postgres")), programs, 20)
-		proxy := testenv.NewProxy(t, fmt.Sprint("127.0.0.1:", primary.Port()))
-		env := map[string]string{"DATABASE_URL": "postgres://postgres@" + proxy.Addr() + "/postgres"}
-		p := l.startProgram(l.recorder, env)
-		l.sendNumbered(1, 200, 0)
-		l.requireNumberedEffects(200)
-		l.must(primary.Stop(t.Context(), pgserver.Fast))
-		standby := testenv.CopyPostgres(t, primary, "standby.signal", nil)
-		l.must(primary.Restart(t.Context()))
-		l.must(standby.Restart(t.Context()))
-		l.sql = l.connect()
-		l.sendNumbered(201, 300, 0)
-		l.awaitIdle("recorder")
-
-		l.must(primary.Stop(t.Context(), pgserver.Immediate))
-		proxy.Redirect(fmt.Sprint("127.0.0.1:", standby.Port()))
-		l.sendNumbered(301, 400, 0)
-		p.WaitLog("read-only")
-		l.url = standby.URL("postgres")
-		l.sql = l.connect()
-		l.exec(`select pg_promote()`)
-		l.awaitIdle("recorder")
-		l.require(300, `select count(*) from effects`)
-
-		l.stop(p)
-		l.must(l.js.DeleteConsumer(t.Context(), "EVENTS", "recorder"))
-		l.startProgram(l.recorder, env)
-		l.awaitIdle("recorder")
-		l.require(400, `select count(*) from effects`)
-		l.require(400, `select count(distinct payload) from effects`)
-		l.require(0, `select count(*) from dead_letters`)
-	})
+// awaitProgressAfterElections is awaitProgress without the limit, since NATS can take long to notice that a leader is gone.
+func (f *faultTrial) awaitProgressAfterElections() {
+	goal := f.published.Load() + 100
+	testenv.Eventually(f, "more effects", func() bool { return f.count(`select count(*) from effects`) > int(goal) })
 }

@@ -47,7 +47,7 @@ func TestInboxSQLInstalls(t *testing.T) {
 				})
 			}
 			s.must(installers.Wait())
-			s.require(1, `select inbox_version()`)
+			s.require(2, `select inbox_version()`)
 		},
 		"again, while a consumer holds its locks": func(s *shop) {
 			s.installInbox()
@@ -58,9 +58,9 @@ func TestInboxSQLInstalls(t *testing.T) {
 		},
 		"over a newer version": func(s *shop) {
 			s.installInbox()
-			s.setInboxVersion(2)
+			s.setInboxVersion(3)
 			s.installInbox()
-			s.require(2, `select inbox_version()`)
+			s.require(3, `select inbox_version()`)
 		},
 		"beside tables that come later in the path": func(s *shop) {
 			s.installInbox()
@@ -147,6 +147,29 @@ func TestInboxSQLPrunesInBoundedSteps(t *testing.T) {
 	s.require(1, `select count(*) from inbox where event_id = 'dead'`)
 }
 
+// The keys of dead letters stay, and are the oldest. A round must step over them only once.
+func TestInboxSQLPrunesBesideManyDeadLetters(t *testing.T) {
+	testenv.CI(t)
+	t.Parallel()
+	s := setupWithoutOutbox(t)
+	s.installInbox()
+	s.exec(`insert into inbox (consumer, event_id, handled_at) select 'email', n, now() - interval '1 year' + n * interval '1 s' from generate_series(1, 20000) as n;
+		insert into dead_letters (consumer, source, event_id, version, subject, header, payload, error)
+			select 'email', '', n, '', '', '', '', '' from generate_series(1, 10000) as n;
+		analyze; select inbox_prune('1 day', 100)`)
+	s.exec(`begin`)
+	const countReads = `select sum(seq_tup_read + idx_tup_fetch) from pg_stat_xact_user_tables where relname in ('inbox', 'dead_letters')`
+	before := s.count(countReads)
+	s.require(100, `select inbox_prune('1 day', 100)`)
+	if read := s.count(countReads) - before; read > 500 {
+		t.Errorf("a later step of 100 rows reads %d rows", read)
+	}
+	s.exec(`commit; delete from dead_letters where event_id = '1'`)
+	for s.count(`select inbox_prune('1 day')`) > 0 {
+	}
+	s.require(9999, `select count(*) from inbox`)
+}
+
 func checkVersionsOfSQL(l *inboxLab) {
 	l.sendOrder("Ada")
 	requireAdvice := func(p *testenv.Process, fault string) {
@@ -156,13 +179,13 @@ func checkVersionsOfSQL(l *inboxLab) {
 		}
 	}
 	requireAdvice(l.startProgram(l.recorder, map[string]string{"SCHEMA": "missing"}), "is not installed")
-	l.setInboxVersion(0)
-	requireAdvice(l.startProgram(l.recorder, nil), "has version 0")
+	l.setInboxVersion(1)
+	requireAdvice(l.startProgram(l.recorder, nil), "has version 1")
 
-	l.setInboxVersion(2)
+	l.setInboxVersion(3)
 	p := l.startProgram(l.recorder, nil)
 	l.awaitIdle("recorder")
-	l.exec(`drop function inbox_version, inbox_claim_all`)
+	l.exec(`drop function inbox_version, inbox_claim_messages`)
 	l.sendOrder("Ben")
 	requireAdvice(p, "is not installed")
 	l.require(0, `select count(*) from dead_letters`)
@@ -267,7 +290,7 @@ func TestInboxSQLGivesAPIRolesNothing(t *testing.T) {
 	const countOpen = `select count(distinct oid) from pg_class, aclexplode(relacl) where grantee = $1::text::regrole`
 	l.installInbox()
 	l.require(0, countOpen, anon)
-	l.require(3, countOpen+` and relkind = 'r'`, service)
+	l.require(8, countOpen+` and relkind = 'r'`, service)
 
 	l.exec(`grant all on inbox to ` + anon) // as an earlier release has left it
 	l.installInbox()

@@ -4,7 +4,10 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"os/exec"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/nats-io/nats.go"
@@ -36,6 +39,29 @@ var inboxCases = map[string]func(*inboxLab){
 	"wrapped error":             checkWrappedMalformed,
 	"no subject":                checkAllSubjects,
 	"least privileges":          checkLeastPrivileges,
+	"dead letter holds its key": checkDeadLetterHoldsItsKey,
+	"deleted or replayed first": checkFollowersOfDeletedAndReplayedLetters,
+	"own key and row versions":  checkOwnKeyAndVersions,
+	"handlers get own subjects": checkHandlersGetOnlyTheirSubjects,
+	"restored database":         checkRestoredDatabase,
+}
+
+// singleInboxCases don't depend on the size of a batch.
+var singleInboxCases = map[string]func(*inboxLab){
+	"retry is the same event":     checkRetryIsTheSameEvent,
+	"letters of another stream":   checkLettersOfAnotherStream,
+	"typo at the first start":     checkTypoAtTheFirstStart,
+	"overlapping subjects":        checkOverlappingSubjects,
+	"second database":             checkSecondDatabase,
+	"pruned keys":                 checkPrunedKeys,
+	"missing durable consumer":    checkMissingDurableConsumer,
+	"writes after a rollback":     checkWritesAfterRollback,
+	"values that can't be stored": checkValuesThatCannotBeStored,
+	"odd headers":                 checkOddHeaders,
+	"limits on pulls":             checkLimitsOnPulls,
+	"dropped tables":              checkDroppedTables,
+	"panic":                       checkPanic,
+	"JetStream domain":            checkDomain,
 }
 
 func TestInboxInGo(t *testing.T) {
@@ -59,6 +85,12 @@ func runInboxCases(t *testing.T, programs inboxPrograms) {
 			})
 		}
 	}
+	for name, check := range singleInboxCases {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			check(newInboxLab(setupWithoutOutbox(t), programs, 10))
+		})
+	}
 }
 
 // This case also runs in `make test`. It tests the SQL that the library installs, and not the file.
@@ -78,13 +110,26 @@ func TestInboxModule(t *testing.T) {
 	}
 }
 
+func TestInboxStoriesInJavaScript(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	if out, err := exec.CommandContext(t.Context(), testenv.Program(t, "node"), filepath.Join(inboxFolder, "test", "stories.test.js")).CombinedOutput(); err != nil {
+		t.Errorf("%v\n%s", err, out)
+	}
+}
+
 // inboxPrograms has the command lines of programs that use the library of one language.
 type inboxPrograms struct {
 	email    []string
 	recorder []string
 	// buildReleasedEmail returns the program email of version 1.1.0, which has its own copy of the inbox.
 	buildReleasedEmail func(testing.TB) []string
+	// buildReleasedRecorder returns the recorder with the library of the last release.
+	buildReleasedRecorder func(testing.TB) []string
 }
+
+var lastRelease = testenv.Releases[len(testenv.Releases)-1].Commit
 
 // lastCopiedInbox is the commit of version 1.1.0.
 const lastCopiedInbox = "462289d5"
@@ -93,6 +138,9 @@ func buildInboxInGo(t *testing.T) inboxPrograms {
 	return inboxPrograms{email: []string{build(t, "orders"), "email"}, recorder: []string{build(t, "testdata/recorder")},
 		buildReleasedEmail: func(tb testing.TB) []string {
 			return []string{testenv.ReleasedExampleBinary(tb, lastCopiedInbox, "orders"), "email"}
+		},
+		buildReleasedRecorder: func(tb testing.TB) []string {
+			return []string{testenv.ReleasedExampleBinary(tb, lastRelease, "testdata/recorder")}
 		}}
 }
 
@@ -102,6 +150,10 @@ func buildInboxInTypeScript(t *testing.T) inboxPrograms {
 	return inboxPrograms{email: []string{node, filepath.Join(dist, "email.js")}, recorder: []string{node, filepath.Join(dist, "recorder.js")},
 		buildReleasedEmail: func(tb testing.TB) []string {
 			return []string{node, filepath.Join(compileTypeScript(tb, filepath.Join(testenv.ReleaseSource(tb, lastCopiedInbox), "examples"), "node"), "email.js")}
+		},
+		buildReleasedRecorder: func(tb testing.TB) []string {
+			examples := filepath.Join(testenv.ReleaseSource(tb, lastRelease), "examples")
+			return []string{node, filepath.Join(compileTypeScript(tb, examples, "node", "testdata/recorder/recorder.ts"), "recorder.js")}
 		}}
 }
 
@@ -127,7 +179,8 @@ func newInboxLab(s *shop, programs inboxPrograms, batch int) *inboxLab {
 	s.createStream(jetstream.LimitsPolicy)
 	s.installInbox()
 	s.exec(s.readExample("orders/tables.sql"))
-	s.exec(`alter table mails add number bigserial; create table effects (payload jsonb, number bigserial)`)
+	s.exec(`alter table mails add number bigserial;
+		create table effects (payload jsonb, number bigserial, process text default current_setting('application_name'))`)
 	return &inboxLab{shop: s, inboxPrograms: programs, batch: batch}
 }
 
@@ -150,6 +203,58 @@ func (l *inboxLab) startEmail() *testenv.Process {
 	p := l.startProgram(l.email, nil)
 	p.WaitLog("consuming")
 	return p
+}
+
+// startRecorder takes variables as NAME=value, and waits until the process consumes.
+func (l *inboxLab) startRecorder(variables ...string) *testenv.Process {
+	l.Helper()
+	p := l.launchRecorder(variables...)
+	p.WaitLog("consuming")
+	return p
+}
+
+func (l *inboxLab) launchRecorder(variables ...string) *testenv.Process {
+	l.Helper()
+	env := map[string]string{}
+	for _, variable := range variables {
+		name, value, _ := strings.Cut(variable, "=")
+		env[name] = value
+	}
+	return l.startProgram(l.recorder, env)
+}
+
+// sendEvent publishes an event whose name is its id, and its payload's member "name". The headers are pairs of a name and a value.
+func (s *shop) sendEvent(subject, name string, headers ...string) {
+	s.Helper()
+	header := nats.Header{"ce-id": {name}}
+	for pair := range slices.Chunk(headers, 2) {
+		header.Set(pair[0], pair[1])
+	}
+	_, err := s.js.PublishMsg(s.Context(), &nats.Msg{Subject: subject, Header: header, Data: fmt.Appendf(nil, `{"name": %q}`, name)})
+	s.must(err)
+}
+
+// sendPlaced publishes an event for each name, with the recorder's default subject.
+func (s *shop) sendPlaced(names string) {
+	s.Helper()
+	for name := range strings.FieldsSeq(names) {
+		s.sendEvent("events.order.placed", name)
+	}
+}
+
+func (s *shop) readText(sql string, args ...any) (text string) {
+	s.Helper()
+	s.must(s.sql.QueryRow(s.Context(), sql, args...).Scan(&text))
+	return text
+}
+
+// requireHandled waits for as many effects as there are names, and compares them in the order of their handling.
+func (s *shop) requireHandled(want string) {
+	s.Helper()
+	testenv.Eventually(s, "the effects "+want, func() bool { return s.count(`select count(*) from effects`) >= len(strings.Fields(want)) })
+	if got := s.readText(`select coalesce(string_agg(payload ->> 'name', ' ' order by number), '') from effects`); got != want {
+		s.Fatalf("effects: %q, want %q", got, want)
+	}
 }
 
 func (l *inboxLab) stop(p *testenv.Process) {

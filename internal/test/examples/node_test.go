@@ -60,11 +60,11 @@ func checkTypes(tb testing.TB, dir, modules string) {
 }
 
 // copyInboxPackage copies the files of the inbox's npm package, without those that a developer's npm has made.
-func copyInboxPackage(tb testing.TB, to string) {
+func copyInboxPackage(tb testing.TB, from, to string) {
 	tb.Helper()
-	err := os.CopyFS(filepath.Join(to, "js"), os.DirFS(filepath.Join(inboxFolder, "js")))
-	for _, name := range []string{"package.json", "tsconfig.json", "inbox.sql", "add_source.sql"} {
-		text, readErr := os.ReadFile(filepath.Join(inboxFolder, name))
+	err := os.CopyFS(filepath.Join(to, "js"), os.DirFS(filepath.Join(from, "js")))
+	for _, name := range []string{"package.json", "tsconfig.json", "inbox.sql"} {
+		text, readErr := os.ReadFile(filepath.Join(from, name))
 		err = errors.Join(err, readErr, os.WriteFile(filepath.Join(to, name), text, 0o600))
 	}
 	if err != nil {
@@ -98,7 +98,7 @@ func nodeModules(t testing.TB, project string) string {
 		t.Fatal(err)
 	}
 	if usesInbox {
-		copyInboxPackage(t, filepath.Join(dir, "node_modules", "outbox-relay-inbox"))
+		copyInboxPackage(t, filepath.Join(project, "..", "..", "inbox"), filepath.Join(dir, "node_modules", "outbox-relay-inbox"))
 	}
 	return filepath.Join(dir, "node_modules")
 }

@@ -1,6 +1,7 @@
 package examples
 
 import (
+	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
@@ -32,7 +33,10 @@ func TestTypesOfInboxInTypeScript(t *testing.T) {
 	testenv.CI(t)
 	t.Parallel()
 	dir := t.TempDir()
-	copyInboxPackage(t, dir)
+	copyInboxPackage(t, inboxFolder, dir)
+	if err := os.CopyFS(filepath.Join(dir, "test"), os.DirFS(filepath.Join(inboxFolder, "test"))); err != nil {
+		t.Fatal(err)
+	}
 	checkTypes(t, dir, nodeModules(t, inboxFolder))
 }
 

@@ -1,0 +1,174 @@
+package examples
+
+// This file tests what could keep a consumer from advancing.
+
+import (
+	"fmt"
+	"net"
+	"net/url"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/test/testenv"
+)
+
+// The clients' own pulls take the first for a word from the server, and fail at the second. nats.go can't send these as they are.
+func checkOddHeaders(l *inboxLab) {
+	for i, m := range [][2]string{
+		{"ce-id: status\r\nStatus: 404", ""},
+		{"ce-id: name\r\nGröße: 1", `{"name": "name"}`},
+		{"ce-id: w", `{"name": "w"}`},
+		{"ce-id: w ", `{"name": "w-and-space"}`},
+	} {
+		header := "NATS/1.0\r\n" + m[0] + "\r\n\r\n"
+		l.sendRaw(fmt.Sprintf("HPUB events.order.placed %d %d\r\n%s%s\r\n", len(header), len(header)+len(m[1]), header, m[1]))
+		testenv.Eventually(l, "the message", func() bool {
+			stream, err := l.js.Stream(l.Context(), "EVENTS")
+			return err == nil && stream.CachedInfo().State.Msgs == uint64(i+1)
+		})
+	}
+	l.exec(`alter table effects alter payload set not null`)
+	l.startRecorder()
+	l.requireHandled("name w w-and-space")
+	l.requireLetters("status")
+}
+
+func (l *inboxLab) sendRaw(command string) {
+	l.Helper()
+	conn, err := new(net.Dialer).DialContext(l.Context(), "tcp", strings.TrimPrefix(l.nats.URL(), "nats://"))
+	l.must(err)
+	l.Cleanup(func() { _ = conn.Close() })
+	_, err = conn.Write([]byte("CONNECT {\"headers\": true}\r\n" + command))
+	l.must(err)
+}
+
+func checkLimitsOnPulls(l *inboxLab) {
+	_, err := l.js.CreateConsumer(l.Context(), "EVENTS",
+		jetstream.ConsumerConfig{Durable: "recorder", MaxRequestBatch: 3, MaxRequestExpires: 300 * time.Millisecond, MaxRequestMaxBytes: 100})
+	l.must(err)
+	l.sendNumbered(1, 20, 200)
+	l.startRecorder()
+	l.requireNumberedEffects(20)
+}
+
+// A schema tool drops the tables that it doesn't know, and leaves the functions.
+func checkDroppedTables(l *inboxLab) {
+	for _, tables := range []string{"inbox, dead_letters, inbox_leases, inbox_durables, inbox_subjects, inbox_announcements, inbox_places, inbox_pruning", "dead_letters"} {
+		p := l.startRecorder()
+		l.exec(`drop table ` + tables + ` cascade`)
+		if p.Wait(patience) == 0 || !strings.Contains(p.Logs(), "inbox.sql") {
+			l.Errorf("the consumer doesn't end with the remedy after the drop of %s", tables)
+		}
+		l.installInbox()
+		l.must(l.js.DeleteConsumer(l.Context(), "EVENTS", "recorder"))
+	}
+}
+
+func checkDomain(l *inboxLab) {
+	l.nats.RestartWith(func(o *server.Options) { o.JetStreamDomain = "hub" })
+	testenv.Eventually(l, "the stream", func() bool {
+		_, err := l.js.Stream(l.Context(), "EVENTS")
+		return err == nil
+	})
+	l.sendPlaced("1")
+	if p := l.launchRecorder("DOMAIN=other"); p.Wait(patience) == 0 || !strings.Contains(p.Logs(), "$JS.other.API") {
+		l.Error("the consumer doesn't end with the subject of the wrong domain")
+	}
+	l.startRecorder("DOMAIN=hub")
+	l.requireHandled("1")
+}
+
+// The message takes longer to arrive than the first pull waits, and than NATS waits for its ack.
+func TestInboxGetsThroughASlowLink(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
+		l := newInboxLab(setupWithoutOutbox(t), programs, 1)
+		proxy := testenv.NewProxy(t, strings.TrimPrefix(l.nats.URL(), "nats://"))
+		l.startRecorder("NATS_URL=nats://"+proxy.Addr(), "TIMEOUT_MILLIS=2000")
+		proxy.Throttle(50_000)
+		l.sendNumbered(1, 1, 300_000)
+		l.sendNumbered(2, 3, 0)
+		l.requireNumberedEffects(3)
+	})
+}
+
+func TestInboxLeavesTheLeaseWithoutNATS(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
+		l := newInboxLab(setupWithoutOutbox(t), programs, 1)
+		proxy := testenv.NewProxy(t, strings.TrimPrefix(l.nats.URL(), "nats://"))
+		cutOff := l.startRecorder("NATS_URL=nats://"+proxy.Addr(), "SUBJECTS=events.order.*")
+		proxy.Stall(true)
+		cutOff.WaitLog("CONSUMER.INFO")
+		l.startRecorder()
+		l.sendPlaced("1")
+		l.requireHandled("1")
+		// It still announces its subjects.
+		announced := l.readText(`select expires_at::text from inbox_announcements where subjects = '{events.order.*}'`)
+		l.awaitCount(1, `select count(*) from inbox_announcements where subjects = '{events.order.*}' and expires_at > '`+announced+`'`)
+	})
+}
+
+func TestInboxStartsTogetherOnACluster(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
+		l := newInboxLab(setupWithoutOutbox(t), programs, 1)
+		servers := l.useNATSProcesses("", 3, jetstream.LimitsPolicy)
+		for range 5 {
+			var processes []*testenv.Process
+			for _, server := range servers {
+				processes = append(processes, l.launchRecorder("NATS_URL="+server.URL()))
+			}
+			for _, p := range processes {
+				p.WaitLog("consuming")
+				l.stop(p)
+			}
+			l.must(l.js.DeleteConsumer(t.Context(), "EVENTS", "recorder"))
+		}
+	})
+}
+
+// The handler has the pool's only connection for longer than the lease lasts.
+func TestInboxWithOneConnection(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	l := newInboxLab(setupWithoutOutbox(t), buildInboxInGo(t), 1)
+	l.exec(`alter table effects add check (pg_sleep(3.2)::text = '')`)
+	l.sendPlaced("1 2 3")
+	p := l.startRecorder("DATABASE_URL=" + addParameter(l, l.url, "pool_max_conns", "1"))
+	l.requireHandled("1 2 3")
+	if strings.Contains(p.Logs(), "$JS.ACK") || strings.Contains(p.Logs(), "not handled yet") {
+		t.Errorf("the log has a false alarm")
+	}
+}
+
+func addParameter(l *inboxLab, address, name, value string) string {
+	parsed, err := url.Parse(address)
+	l.must(err)
+	query := parsed.Query()
+	query.Set(name, value)
+	parsed.RawQuery = query.Encode()
+	return parsed.String()
+}
+
+// The client never sends the rows of its COPY, as if it were frozen.
+func TestInboxLimitEndsACopy(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	s := setupOn(t, testenv.OwnPostgresSince(t, 17, nil).URL("postgres"))
+	s.installInbox()
+	frozen := s.connect().PgConn()
+	frozen.Exec(t.Context(), `begin; select inbox_limit(500); select inbox_claim('email', 'ce-id: 1'); copy inbox_leases from stdin`)
+	s.awaitCount(1, `select count(*) from pg_stat_progress_copy`)
+	s.awaitCount(0, `select count(*) from pg_stat_progress_copy`)
+	if !s.claim("inbox_claim", "ce-id: 1") {
+		t.Error("the claim wasn't rolled back")
+	}
+}
