@@ -218,7 +218,7 @@ func (p *process) reportFailedCheck(ctx context.Context, err error) {
 	_, isFromNATS := errors.AsType[natsError](err)
 	switch {
 	case ctx.Err() != nil:
-	case isFatal, hasCode(err, codeUndefinedTable, codeUndefinedFunction):
+	case isFatal, isUninstalled(err):
 		p.fail(err)
 	case p.api.nc.IsClosed(): // for example, after NATS has refused the credentials
 		p.fail(cmp.Or(p.api.nc.LastError(), nats.ErrConnectionClosed))

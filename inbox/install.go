@@ -54,6 +54,7 @@ func Install(ctx context.Context, db *pgxpool.Pool, schema string) error {
 const (
 	codeUndefinedFunction     = "42883"
 	codeUndefinedTable        = "42P01"
+	codeUndefinedType         = "42704"
 	codeUndefinedSchema       = "3F000"
 	codeInsufficientPrivilege = "42501"
 	codeInvalidCursorName     = "34000"
@@ -86,10 +87,15 @@ func (c *Consumer) checkSQL(ctx context.Context) error {
 	return err
 }
 
+// isUninstalled reports whether an error from one of the inbox's functions says that a part of the inbox is missing.
+func isUninstalled(err error) bool {
+	return hasCode(err, codeUndefinedFunction, codeUndefinedSchema, codeUndefinedTable, codeUndefinedType)
+}
+
 // explain adds the remedy to an error from one of the inbox's functions. It returns nil for nil.
 func (c *Consumer) explain(err error) error {
 	switch {
-	case hasCode(err, codeUndefinedFunction, codeUndefinedSchema, codeUndefinedTable):
+	case isUninstalled(err):
 		return fmt.Errorf("%w: %s", err, c.adviseInstall())
 	case hasCode(err, codeInsufficientPrivilege):
 		return fmt.Errorf("%w: the role needs USAGE on the inbox's schema; SELECT, INSERT and UPDATE on inbox, inbox_leases, inbox_durables, "+

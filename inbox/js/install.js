@@ -10,6 +10,7 @@ const sqlVersion = 2
 // SQLSTATEs
 const undefinedFunction = '42883'
 const undefinedTable = '42P01'
+const undefinedType = '42704'
 const undefinedSchema = '3F000'
 const insufficientPrivilege = '42501'
 
@@ -49,7 +50,7 @@ async function checkSQL(settings) {
  * @param {unknown} err
  */
 function isUninstalled(err) {
-  return hasCode(err, undefinedFunction, undefinedSchema, undefinedTable)
+  return hasCode(err, undefinedFunction, undefinedSchema, undefinedTable, undefinedType)
 }
 
 /**

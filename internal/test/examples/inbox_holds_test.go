@@ -58,7 +58,7 @@ func checkDeadLetterHoldsItsKey(l *inboxLab) {
 	l.requireHandled(others + " a2 a3")
 	l.sendOfAggregates("a6 b2")
 	l.requireHandled(others + " a2 a3 b2")
-	l.requireLetters("a4 (a5) (a6) keyless")
+	l.requireLetters("a4 (a5) keyless (a6)")
 
 	l.rejectEffects("")
 	l.exec(`update dead_letters set retry = true where event_id like 'a%'`)

@@ -1,6 +1,6 @@
 package main
 
-// This file compares the inbox's libraries with the inbox that version 1.1.0 had as code to copy. The handler has one statement.
+// This file compares the inbox's libraries with those of the last release. The handler has one statement.
 
 import (
 	"context"
@@ -16,18 +16,15 @@ import (
 	"outbox-relay/internal/tools/bench/measure"
 )
 
-var inboxColumns = []string{"inbox", "a backlog, events/s", "ratio to 1.1.0", "from commit to effect, events/s", "at 25 events/s, p50 ms", "ratio to 1.1.0"}
+var inboxColumns = []string{"inbox", "a backlog, events/s", "ratio to 1.2.0", "from commit to effect, events/s", "at 25 events/s, p50 ms", "ratio to 1.2.0"}
 
-// inboxVariants begin with the baseline.
 var inboxVariants = []struct {
-	name       string
-	isReleased bool
-	variables  []string
+	name      string
+	variables []string
 }{
-	{"1.1.0", true, nil},
-	{"single events", false, nil},
-	{"batches of 100", false, []string{"BATCH=100"}},
-	{"a handler for the whole batch", false, []string{"BATCH=100", "WHOLE_BATCH=1"}},
+	{"single events", nil},
+	{"batches of 100", []string{"BATCH=100"}},
+	{"a handler for the whole batch", []string{"BATCH=100", "WHOLE_BATCH=1"}},
 }
 
 // inboxBacklog is the most events of a measurement. A slower variant ends after plan.pace.
@@ -50,21 +47,19 @@ func (s *servers) compareInboxes(ctx context.Context, p plan, round int, sheet *
 	}
 	for _, language := range languages {
 		for _, roundTrip := range []time.Duration{0, p.roundTrip} {
-			runs := make([]inboxFigures, len(inboxVariants))
-			for i := range measure.Turns(len(inboxVariants), round) {
-				variant := inboxVariants[i]
-				program := language.current
-				if variant.isReleased {
-					program = language.released
+			for _, variant := range inboxVariants {
+				name := fmt.Sprintf("%s, %s away, %s", language.name, roundTrip, variant.name)
+				programs := []recorder{language.released, language.current}
+				runs := make([]inboxFigures, len(programs))
+				for i := range measure.Turns(len(programs), round) {
+					run := inboxRun{program: programs[i], variables: variant.variables, limit: p.pace / 2}
+					if runs[i], err = s.measureInbox(ctx, run, roundTrip); err != nil {
+						return fmt.Errorf("%s: %w", name, err)
+					}
 				}
-				run := inboxRun{program: program, variables: variant.variables, limit: p.pace / 2}
-				if runs[i], err = s.measureInbox(ctx, run, roundTrip); err != nil {
-					return fmt.Errorf("%s, %s: %w", language.name, variant.name, err)
-				}
-			}
-			for i, run := range runs {
-				sheet.Add(fmt.Sprintf("%s, %s away, %s", language.name, roundTrip, inboxVariants[i].name),
-					run.backlogRate, run.backlogRate/runs[0].backlogRate, run.liveRate, run.latency, run.latency/runs[0].latency)
+				released := runs[0]
+				current := runs[1]
+				sheet.Add(name, current.backlogRate, current.backlogRate/released.backlogRate, current.liveRate, current.latency, current.latency/released.latency)
 			}
 		}
 	}
@@ -145,7 +140,7 @@ func (r *inboxRun) withRecorder(use func() error) error {
 	}
 	err = use()
 	hasEndedEarly := !process.Running()
-	_ = process.Signal(syscall.SIGKILL) // the TypeScript of 1.1.0 has no clean stop
+	_ = process.Signal(syscall.SIGTERM) // it may have ended already
 	process.ExitCode()
 	if hasEndedEarly || strings.Contains(process.log.String(), "not handled yet") {
 		return errors.Join(err, fmt.Errorf("the consumer has failed:\n%s", &process.log))

@@ -1,6 +1,6 @@
 package main
 
-// This file builds examples/testdata/recorder, from the checkout and from the last release without the inbox's libraries.
+// This file builds examples/testdata/recorder, from the checkout and from the last release.
 
 import (
 	"context"
@@ -13,8 +13,8 @@ import (
 	"outbox-relay/internal/test/testenv/machine"
 )
 
-// lastCopiedInbox is the commit of version 1.1.0.
-const lastCopiedInbox = "462289d5"
+// releasedInbox is the commit of version 1.2.0.
+const releasedInbox = "0f45e2fc"
 
 // recorder is a consumer that inserts each payload into the table effects.
 type recorder struct {
@@ -39,13 +39,13 @@ func (s *servers) buildRecorders(ctx context.Context) ([]recorderPair, error) {
 		return nil, err
 	}
 	// npm writes into the project, so the checkout is copied, too.
-	err = runScript(ctx, filepath.Dir(module), `mkdir "$1" "$2"; git archive `+lastCopiedInbox+` examples | tar -x -C "$1"
+	err = runScript(ctx, filepath.Dir(module), `mkdir "$1" "$2"; git archive `+releasedInbox+` examples inbox | tar -x -C "$1"
 		git ls-files -z --cached --others --exclude-standard examples inbox | xargs -0 tar -c | tar -x -C "$2"`, s.path("released"), s.path("current"))
 	if err != nil {
 		return nil, err
 	}
-	released, releasedErr := buildRecordersOfSource(ctx, s.path("released"), "examples/orders/tables.sql")
-	current, currentErr := buildRecordersOfSource(ctx, s.path("current"), "inbox/inbox.sql")
+	released, releasedErr := buildRecordersOfSource(ctx, s.path("released"))
+	current, currentErr := buildRecordersOfSource(ctx, s.path("current"))
 	if err := errors.Join(releasedErr, currentErr); err != nil {
 		return nil, err
 	}
@@ -56,8 +56,8 @@ func (s *servers) buildRecorders(ctx context.Context) ([]recorderPair, error) {
 }
 
 // buildRecordersOfSource returns the recorder in Go, and then the one in TypeScript.
-func buildRecordersOfSource(ctx context.Context, source, tablesFile string) ([]recorder, error) {
-	tables, err := os.ReadFile(filepath.Join(source, tablesFile))
+func buildRecordersOfSource(ctx context.Context, source string) ([]recorder, error) {
+	tables, err := os.ReadFile(filepath.Join(source, "inbox", "inbox.sql"))
 	if err != nil {
 		return nil, err
 	}

@@ -25,7 +25,7 @@ var (
 
 func endToEnd(test string) guard { return guard{"internal/test/e2e", test} }
 
-var guardedFaults = slices.Concat(brokenSafeguards, brokenCommitGate, brokenRefills, brokenHolds, brokenDefaults, undoneFixes)
+var guardedFaults = slices.Concat(brokenSafeguards, brokenCommitGate, brokenRefills, brokenHolds, brokenDefaults, brokenInbox, undoneFixes)
 
 var brokenSafeguards = []guardedFault{
 	{
@@ -199,13 +199,13 @@ var brokenSafeguards = []guardedFault{
 		endToEnd("TestTableThatIsLockedDuringTheListingIsBackfilledLater"),
 	},
 	{
-		fault{"inbox: messages are handled while an older one is with another process", "inbox/order.go",
+		fault{"inbox: messages are handled while an older one is with another process", "inbox/internal/core/order.go",
 			"return !h.hasGap && h.missing == 0", "return !h.hasGap"},
 		guard{"internal/test/examples", "TestInboxKeepsOrderUnderFaults"},
 	},
 	{
-		fault{"inbox: a delivery to another process goes unnoticed", "inbox/order.go",
-			"m.sequence.Consumer != h.nextDelivery", "false"},
+		fault{"inbox: a delivery to another process goes unnoticed", "inbox/internal/core/order.go",
+			"m.Delivery != h.nextDelivery", "false"},
 		guard{"internal/test/examples", "TestInboxKeepsOrderUnderFaults"},
 	},
 }

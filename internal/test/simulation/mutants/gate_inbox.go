@@ -1,0 +1,21 @@
+package main
+
+// brokenInbox has faults that let a consumer lose an effect, or get a wrong event.
+var brokenInbox = []guardedFault{
+	{
+		fault{"inbox: an ack follows a commit that isn't flushed", "inbox/inbox.sql", "set local synchronous_commit = local;", "null;"},
+		guard{"internal/test/examples", "TestInboxFlushesBeforeItAcknowledges"},
+	},
+	{
+		fault{"inbox: a handler gets the events of another subject", "inbox/internal/core/work.go", " && p.isOwn(held[own])", ""},
+		guard{"internal/test/examples", "TestInboxInGo"},
+	},
+	{
+		fault{"inbox: a dead letter holds nothing", "inbox/inbox.sql", "if result is null and has_holders then", "if false then"},
+		guard{"internal/test/examples", "TestInboxInGo"},
+	},
+	{
+		fault{"inbox: a restore goes unnoticed", "inbox/inbox.sql", "elsif not inbox_lacks_effects(d, info) then", "elsif true then"},
+		guard{"internal/test/examples", "TestInboxInGo"},
+	},
+}
