@@ -176,6 +176,9 @@ func (p *production) restartServers() {
 	p.nats.Restart()
 	p.recordRecovery()
 
+	// The spare notices the restart only at its next look at the slot. Until then, it shows its old state.
+	countReturns := func() int { return strings.Count(p.relays["a"].Logs()+p.relays["b"].Logs(), "no longer retrying: another relay holds the slot") }
+	returns := countReturns()
 	must(p, p.cluster.Stop(p.Context(), pgserver.Fast))
 	p.awaitProblem("blocks_all", "session_failed")
 	p.record(briefly)
@@ -183,6 +186,9 @@ func (p *production) restartServers() {
 	p.publish()
 	testenv.Eventually(p, "a spare", func() bool {
 		const standby = `outbox_relay_state{state="standby"}`
+		if countReturns() == returns {
+			return false
+		}
 		state := p.scrape()
 		return state["a"][standby] != state["b"][standby]
 	})
