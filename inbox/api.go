@@ -22,6 +22,12 @@ import (
 // requestTimeout limits each request to JetStream's API.
 const requestTimeout = 5 * time.Second
 
+// maxListedGaps limits the removed messages whose sequences NATS is asked to list. It lists them all in one answer.
+const maxListedGaps = 1_000_000
+
+// errNoLeader matches the answer "JetStream system temporarily unavailable".
+var errNoLeader = &jetstream.APIError{ErrorCode: 10008}
+
 // natsError is an error of NATS, as opposed to one of Postgres.
 type natsError struct{ error }
 
@@ -72,6 +78,36 @@ func (a streamAPI) readDurable(ctx context.Context) (json.RawMessage, error) {
 		return nil, nil
 	}
 	return info, err
+}
+
+// streamGaps describes the messages that were removed after a stream's first one.
+type streamGaps struct {
+	Count     int      `json:"num_deleted"`
+	Sequences []uint64 `json:"deleted"`
+}
+
+func (a streamAPI) readGaps(ctx context.Context, withSequences bool) (streamGaps, error) {
+	var info struct{ State streamGaps }
+	raw, err := a.request(ctx, "STREAM.INFO."+a.stream, fmt.Appendf(nil, `{"deleted_details": %t}`, withSequences))
+	if err == nil {
+		err = json.Unmarshal(raw, &info)
+	}
+	return info.State, err
+}
+
+// ackRemoved acknowledges the sequences in a range that the stream no longer has. That can't lose an event.
+func (a streamAPI) ackRemoved(ctx context.Context, first, last uint64) error {
+	gaps, err := a.readGaps(ctx, false)
+	if err != nil || gaps.Count == 0 || gaps.Count > maxListedGaps {
+		return err
+	}
+	gaps, err = a.readGaps(ctx, true)
+	for _, sequence := range gaps.Sequences {
+		if first <= sequence && sequence <= last {
+			err = a.nc.Publish(fmt.Sprintf("$JS.ACK.%s.%s.1.%d.1.0.0", a.stream, a.durable, sequence), answerAck)
+		}
+	}
+	return err
 }
 
 // pull asks for messages, which then come on the reply subject.

@@ -196,6 +196,9 @@ func (p *process) reportCheck(check core.Check, ready planStep, info *jetstream.
 	if check.IsStart {
 		p.log.Info("consuming")
 	}
+	if ready.Notice != "" {
+		p.logRarely(slog.LevelWarn, ready.Notice)
+	}
 	if info.Paused {
 		p.logRarely(slog.LevelWarn, "the durable consumer is paused")
 	}
@@ -227,6 +230,9 @@ func (p *process) reportFailedCheck(ctx context.Context, err error) {
 		p.core.CheckFailed(core.Halted)
 	case errors.Is(err, jetstream.ErrConsumerNotFound), errors.Is(err, jetstream.ErrStreamNotFound):
 		p.core.CheckFailed(core.Missing)
+	case errors.Is(err, errNoLeader):
+		p.logRarely(slog.LevelWarn, "waiting for NATS", "error", err)
+		p.core.CheckFailed(core.Electing)
 	case isFromNATS:
 		p.logRarely(slog.LevelWarn, "waiting for NATS", "error", err)
 		p.core.CheckFailed(core.NATSFailed)

@@ -123,6 +123,8 @@ func (p *process) perform(ctx context.Context, action core.Action) {
 		p.retryDeadLetter(context.WithoutCancel(ctx))
 	case core.Ack:
 		p.api.answer(action.Messages, answerAck)
+	case core.AckRemoved:
+		p.ackRemoved(ctx, action)
 	case core.Extend:
 		p.api.answer(action.Messages, answerInProgress)
 	case core.GiveBack:

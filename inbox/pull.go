@@ -103,3 +103,14 @@ func (p *process) inspect(ctx context.Context) {
 		return func() { p.core.Inspected(state) }
 	})
 }
+
+func (p *process) ackRemoved(ctx context.Context, action core.AckRemoved) {
+	p.begin(func() func() {
+		err := p.api.ackRemoved(ctx, action.First, action.Last)
+		return func() {
+			if err != nil && ctx.Err() == nil {
+				p.logRarely(slog.LevelWarn, "can't tell whether the stream still has the older message", "error", err)
+			}
+		}
+	})
+}

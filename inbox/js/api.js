@@ -9,8 +9,11 @@ const { limitTime } = require('./database.js')
 // Limits each request to JetStream's API.
 const requestTimeoutMillis = 5_000
 const nanosPerMilli = 1e6
+// Limits the removed messages whose sequences NATS is asked to list. It lists them all in one answer.
+const maxListedGaps = 1_000_000
 
 // JetStream's error codes.
+const noLeader = 10008
 const consumerNotFound = 10014
 const streamNotFound = 10059
 
@@ -35,6 +38,7 @@ class NatsError extends Error {
 class StreamAPI {
   #nc
   #prefix
+  #stream
   #names
 
   /**
@@ -47,6 +51,7 @@ class StreamAPI {
     if ('jetstream' in nc) throw new TypeError('this connection is from the package nats 2: connect with @nats-io/transport-node 3')
     this.#nc = nc
     this.#prefix = prefix
+    this.#stream = stream
     this.#names = `${stream}.${durable}`
   }
 
@@ -72,6 +77,29 @@ class StreamAPI {
       if (err instanceof NatsError && err.code === consumerNotFound) return 'null'
       throw err
     })
+  }
+
+  /**
+   * Describes the messages that were removed after the stream's first one.
+   * @param {boolean} withSequences
+   * @returns {Promise<{ num_deleted?: number, deleted?: number[] }>}
+   */
+  async #readGaps(withSequences) {
+    return JSON.parse(await this.request(`STREAM.INFO.${this.#stream}`, JSON.stringify({ deleted_details: withSequences }))).state
+  }
+
+  /**
+   * Acknowledges the sequences in a range that the stream no longer has. That can't lose an event.
+   * @param {number} first
+   * @param {number} last
+   */
+  async ackRemoved(first, last) {
+    const { num_deleted: count = 0 } = await this.#readGaps(false)
+    if (count === 0 || count > maxListedGaps) return
+    const { deleted = [] } = await this.#readGaps(true)
+    for (const sequence of deleted) {
+      if (first <= sequence && sequence <= last) this.#nc.publish(`$JS.ACK.${this.#names}.1.${sequence}.1.0.0`, '+ACK')
+    }
   }
 
   /** @param {(msg: Msg) => void} receive */
@@ -120,6 +148,7 @@ function toState(info) {
 exports.consumerNotFound = consumerNotFound
 exports.nanosPerMilli = nanosPerMilli
 exports.NatsError = NatsError
+exports.noLeader = noLeader
 exports.requestTimeoutMillis = requestTimeoutMillis
 exports.StreamAPI = StreamAPI
 exports.toState = toState

@@ -61,7 +61,7 @@ class Planner {
       if (taken === maxSteps) throw new NatsError("the durable consumer's config doesn't stay as the library writes it: check what else changes it")
       step = await this.#database.runOwnTransaction((tx) => this.#takeLockedStep(tx), { timeoutMillis: stepTimeoutMillis })
       if (step.step === 'stop') throw new HaltError(step.reason)
-      if (step.notice) this.#log.write('warn', step.notice)
+      if (step.notice && step.step !== 'ready') this.#log.write('warn', step.notice)
     }
     return { ready: step, info: JSON.parse(this.#info) }
   }

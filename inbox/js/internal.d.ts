@@ -27,6 +27,7 @@ export interface Ready {
   subjects: string[]
   unwanted: string[]
   has_retries: boolean
+  notice?: string
 }
 
 /** What the last successful check has found. Each transaction has the database verify it. */

@@ -3,7 +3,7 @@
 /** @import { Info, Link, Ready, Report } from './internal.js' */
 /** @import { Settings } from './settings.js' */
 const { randomUUID } = require('node:crypto')
-const { nanosPerMilli, NatsError, StreamAPI, toState } = require('./api.js')
+const { nanosPerMilli, NatsError, noLeader, StreamAPI, toState } = require('./api.js')
 const { HaltError, Planner } = require('./check.js')
 const { Core } = require('./core/process.js')
 const { describeError, FatalError } = require('./failure.js')
@@ -141,6 +141,7 @@ class Process {
       case 'offer': return this.#begin(this.#handler.offer(this.#link, action.messages))
       case 'retry': return this.#begin(this.#handler.retryDeadLetter(this.#link))
       case 'ack': return this.api.answer(action.messages, '+ACK')
+      case 'ack-removed': return this.#begin(this.#puller.ackRemoved(action))
       case 'extend': return this.api.answer(action.messages, '+WPI')
       case 'give-back': return this.api.answer(action.messages, '-NAK')
       case 'split': return this.#handler.reportSplit()
@@ -194,11 +195,12 @@ class Process {
    * @param {Ready} ready
    * @param {Info} info
    */
-  #reportCheck(check, { durable_id: durableID, instance, subjects, unwanted, has_retries: hasRetries }, info) {
+  #reportCheck(check, { durable_id: durableID, instance, subjects, unwanted, has_retries: hasRetries, notice }, info) {
     // The creation time distinguishes durable consumers that have the same name in different NATS accounts, and share a database.
     const leaseKey = `${info.stream_name}/${info.name}/${Math.floor(Date.parse(info.created) / 1000)}`
     this.#link = { durableID, instance, subjects, leaseKey }
     if (check.isStart) this.log.write('info', 'consuming')
+    if (notice) this.log.writeRarely('warn', notice)
     if (info.paused) this.log.writeRarely('warn', 'the durable consumer is paused')
     const byBytes = Math.max(Math.floor(maxPullBytes / (this.#nc.info?.max_payload || 1)), 1)
     this.core.checks.succeeded({
@@ -227,7 +229,7 @@ class Process {
       checks.failed('missing')
     } else if (err instanceof NatsError) {
       this.log.writeRarely('warn', 'waiting for NATS', { error })
-      checks.failed('nats')
+      checks.failed(err.code === noLeader ? 'electing' : 'nats')
     } else {
       this.log.writeRarely('warn', 'waiting for Postgres', { error })
       checks.failed('postgres')

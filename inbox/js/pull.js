@@ -83,6 +83,19 @@ class Puller {
     const info = JSON.parse(await this.#api.readDurable().catch(() => 'null')) // the next check logs the cause of a failure
     return () => this.#core.turns.inspected(info ? toState(info) : undefined)
   }
+
+  /**
+   * @param {{ first: number, last: number }} range
+   * @returns {Promise<Report>}
+   */
+  async ackRemoved({ first, last }) {
+    try {
+      await this.#api.ackRemoved(first, last)
+      return () => {}
+    } catch (err) {
+      return () => this.#log.writeRarely('warn', "can't tell whether the stream still has the older message", { error: describeError(err) })
+    }
+  }
 }
 
 exports.Puller = Puller

@@ -97,7 +97,8 @@ create or replace function inbox_decide(stream_name text, durable_name text, cho
 language plpgsql strict set search_path from current as $$
 begin
     update inbox_durables set decision = choice
-    where (stream, name) = (stream_name, durable_name) and state <> 'replaced' and (stop_reason is not null or choice = 'read again' and state = 'linked');
+    where (stream, name) = (stream_name, durable_name) and state <> 'replaced'
+        and (stop_reason is not null or decision is not null or choice = 'read again' and state = 'linked');
     if not found then
         raise using errcode = 'object_not_in_prerequisite_state', message = 'this inbox has no stopped durable consumer '
             || quote_literal(durable_name) || ' of the stream ' || quote_literal(stream_name) || ': check the names, the database and the schema';

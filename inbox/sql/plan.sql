@@ -304,7 +304,9 @@ begin
     return jsonb_build_object('step', 'ready', 'durable_id', d.id, 'instance', inbox_instance(),
         'subjects', own,
         'unwanted', array(select filter from unnest(inbox_get_filters(info -> 'config')) as filter where not inbox_any_covers(wanted || own, filter)),
-        'has_retries', exists (select from dead_letters where consumer = request ->> 'consumer' and retry));
+        'has_retries', exists (select from dead_letters where consumer = request ->> 'consumer' and retry),
+        'notice', case when (info -> 'num_redelivered')::int > 0
+            then inbox_describe_blocker((info #> '{config, ack_wait}')::float8 / 1e9 * interval '1 s') end);
 end $$;
 
 -- Returns the next step of a check, as JSON. The request is JSON with these members:

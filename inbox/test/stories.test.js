@@ -73,6 +73,7 @@ function describe(action) {
     case 'check': return action.drop.length > 0 ? `check drop=${action.drop.join()} held=${action.held}` : `check${action.isStart ? ' start' : ''}`
     case 'lease': return `lease ${action.durationMillis}`
     case 'pull': return `pull ${action.count} for ${action.expiryMillis}`
+    case 'ack-removed': return `ack-removed ${action.first} to ${action.last}`
     case 'save': return `save ${action.message.sequence}`
     case 'postpone': return `postpone ${action.delayMillis}`
     case 'explain': return `explain ${action.cause}`

@@ -81,6 +81,15 @@ type Ack struct {
 	Messages []Message
 }
 
+// AckRemoved acknowledges the sequences from First to Last that the stream no longer has.
+//
+// Source: getNextMsg in nats-server's consumer.go. After a crash, 2.10.27 to 2.12.4 can wait for ever for the ack of a removed message.
+type AckRemoved struct {
+	action
+	First uint64
+	Last  uint64
+}
+
 // Extend keeps messages from being delivered again.
 type Extend struct {
 	action

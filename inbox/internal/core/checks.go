@@ -40,6 +40,8 @@ type CheckFault string
 const (
 	PostgresFailed CheckFault = "postgres"
 	NATSFailed     CheckFault = "nats"
+	// Electing means that JetStream has answered, but has no leader at present.
+	Electing CheckFault = "electing"
 	// Missing means that the stream or the durable consumer doesn't exist.
 	Missing CheckFault = "missing"
 	// Halted means that no event may be handled until an operator decides.

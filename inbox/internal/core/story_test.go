@@ -244,6 +244,8 @@ func describe(action Action) string {
 		return describeMessages("offer", action.Messages...)
 	case Ack:
 		return describeMessages("ack", action.Messages...)
+	case AckRemoved:
+		return fmt.Sprintf("ack-removed %d to %d", action.First, action.Last)
 	case Extend:
 		return describeMessages("extend", action.Messages...)
 	case GiveBack:

@@ -33,6 +33,8 @@ type turn struct {
 	extendAt  time.Duration
 	inspectAt time.Duration
 	explainAt time.Duration
+	// redeliveredBy is the time by which NATS should have delivered the missing messages again.
+	redeliveredBy time.Duration
 	// offerAt is the earliest time to ask again about a message of another subject.
 	offerAt      time.Duration
 	isInspecting bool
@@ -45,7 +47,12 @@ func (t *turn) isBusy() bool { return t.hasReceived || len(t.held.sorted) > 0 }
 
 func (p *Process) beginTurn() {
 	p.phase = pulling
-	p.turn = &turn{held: newHeldMessages(p.checks.view.State), inspectAt: p.now + inspectInterval, explainAt: p.now + explainDelay}
+	p.turn = &turn{
+		held:          newHeldMessages(p.checks.view.State),
+		inspectAt:     p.now + inspectInterval,
+		explainAt:     p.now + explainDelay,
+		redeliveredBy: p.now + p.config.Timeout + explainDelay,
+	}
 }
 
 // endTurn ends the turn in whatever phase it is. The next one begins after the pause, at the earliest.
@@ -152,9 +159,13 @@ func (p *Process) Received(m Message) {
 
 // PullExpired reports that NATS has ended the current pull, since its time is up.
 func (p *Process) PullExpired() {
-	p.turn.requested = 0
-	if p.turn.held.isProven() {
+	t := p.turn
+	t.requested = 0
+	if t.held.isProven() {
 		p.silences = 0
+	} else if p.phase == pulling && !t.held.hasGap && p.now >= t.redeliveredBy {
+		p.emit(AckRemoved{First: t.held.start.Floor + 1, Last: t.held.start.Newest})
+		p.endTurn(outagePause)
 	}
 }
 

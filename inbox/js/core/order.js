@@ -10,7 +10,7 @@ class HeldMessages {
   sorted = []
   // True if a delivery was lost, or went to another process.
   hasGap = false
-  #start
+  start
   // Counts the messages that were unacknowledged at the start, and haven't arrived yet.
   #missing
   // The number of the delivery that must come next.
@@ -18,7 +18,7 @@ class HeldMessages {
 
   /** @param {State} start the state from before the pull */
   constructor(start) {
-    this.#start = start
+    this.start = start
     this.#missing = start.unacknowledged
     this.#nextDelivery = start.deliveries + 1
   }
@@ -33,7 +33,7 @@ class HeldMessages {
       return
     }
     this.sorted.splice(before + 1, 0, message)
-    if (message.sequence <= this.#start.newest && this.#missing > 0) this.#missing--
+    if (message.sequence <= this.start.newest && this.#missing > 0) this.#missing--
   }
 
   // True if this process holds every unhandled event up to its newest held message.
@@ -58,7 +58,7 @@ class HeldMessages {
    * @param {State} state
    */
   mayStillArrive(state) {
-    return state.floor === this.#start.floor && state.unacknowledged >= this.#start.unacknowledged
+    return state.floor === this.start.floor && state.unacknowledged >= this.start.unacknowledged
   }
 
   /** @param {Message[]} messages */

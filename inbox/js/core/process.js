@@ -23,7 +23,7 @@ class Core {
     /** @type {Lease} */
     this.lease = new Lease(this)
     /** @type {Turns} */
-    this.turns = new Turns(this)
+    this.turns = new Turns(this, config)
     /** @type {Work} */
     this.work = new Work(this, config)
   }

@@ -32,23 +32,27 @@ class Turn {
   /**
    * @param {State} start
    * @param {number} now
+   * @param {number} timeoutMillis
    */
-  constructor(start, now) {
+  constructor(start, now, timeoutMillis) {
     this.held = new HeldMessages(start)
     this.inspectAt = now + inspectIntervalMillis
     this.explainAt = now + explainDelayMillis
+    // The time by which NATS should have delivered the missing messages again.
+    this.redeliveredBy = now + timeoutMillis + explainDelayMillis
   }
 }
 
 // Turns begins and ends the turns. A turn is the time from taking the lease until the process has given its messages back.
 class Turns {
   #core
+  #timeoutMillis
   /** @type {'waiting' | 'leasing' | 'starting' | 'pulling' | 'draining'} */
   phase = 'waiting'
   // The earliest time for the next turn.
   resumeAt = 0
   // The turn of the phases pulling and draining, or otherwise the last one.
-  current = new Turn({ newest: 0, deliveries: 0, floor: 0, unacknowledged: 0 }, 0)
+  current = new Turn({ newest: 0, deliveries: 0, floor: 0, unacknowledged: 0 }, 0, 0)
   // The limits of a pull, as of the last check.
   limits = { maxPull: 1, maxExpiryMillis: 0 }
   // True if a message has arrived since the lease was last renewed.
@@ -58,9 +62,13 @@ class Turns {
   // Counts the turns in a row that ended at a gap in the deliveries.
   #gaps = 0
 
-  /** @param {Core} core */
-  constructor(core) {
+  /**
+   * @param {Core} core
+   * @param {{ timeoutMillis: number }} config
+   */
+  constructor(core, { timeoutMillis }) {
     this.#core = core
+    this.#timeoutMillis = timeoutMillis
   }
 
   get isBusy() {
@@ -75,7 +83,7 @@ class Turns {
   /** @param {State} start */
   begin(start) {
     this.phase = 'pulling'
-    this.current = new Turn(start, this.#core.now)
+    this.current = new Turn(start, this.#core.now, this.#timeoutMillis)
     this.hasReceived = false
   }
 
@@ -184,8 +192,14 @@ class Turns {
 
   // Reports that NATS has ended the current pull, since its time is up.
   pullExpired() {
-    this.current.requested = 0
-    if (this.current.held.isProven) this.#silences = 0
+    const turn = this.current
+    turn.requested = 0
+    if (turn.held.isProven) {
+      this.#silences = 0
+    } else if (this.phase === 'pulling' && !turn.held.hasGap && this.#core.now >= turn.redeliveredBy) {
+      this.#core.emit({ type: 'ack-removed', first: turn.held.start.floor + 1, last: turn.held.start.newest })
+      this.end(outagePause)
+    }
   }
 
   // Reports that NATS has ended the current pull for another reason.

@@ -45,7 +45,7 @@ export interface View {
   maxExpiryMillis: number
 }
 
-export type CheckFault = 'postgres' | 'nats' | 'missing' | 'halted'
+export type CheckFault = 'postgres' | 'nats' | 'electing' | 'missing' | 'halted'
 export type Failure = 'ok' | 'transient' | 'rejected' | 'malformed' | 'unlinked'
 export type Verdict = 'wanted' | 'undecided' | 'dropped' | 'unknown'
 export type Cause = 'other-holder' | 'other-reader' | 'others-subject' | 'unwanted-subject' | 'silence' | 'lost-acks'
@@ -58,6 +58,8 @@ export type Action =
   | Pull
   | { type: 'lease', durationMillis: number }
   | { type: 'handle' | 'offer' | 'ack' | 'extend' | 'give-back', messages: Message[] }
+  // Acknowledges the sequences in a range that the stream no longer has. After a crash, nats-server 2.10.27 to 2.12.4 can wait for those for ever.
+  | { type: 'ack-removed', first: number, last: number }
   | { type: 'save', message: Message }
   | { type: 'postpone', delayMillis: number }
   | { type: 'explain', cause: Cause }

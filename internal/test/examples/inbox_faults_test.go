@@ -221,11 +221,11 @@ func (l *inboxLab) useNATSProcesses(version string, nodes int, retention jetstre
 	return servers
 }
 
-// takeOneMessage pulls a message for the replicas' durable consumer, and never answers. It reports whether it got one.
-func (f *faultTrial) takeOneMessage() bool {
-	ctx, cancel := context.WithTimeout(f.Context(), time.Second)
+// takeOneMessage pulls a message for the recorder's durable consumer, and never answers. It reports whether it got one.
+func (s *shop) takeOneMessage() bool {
+	ctx, cancel := context.WithTimeout(s.Context(), time.Second)
 	defer cancel()
-	consumer, err := f.js.Consumer(ctx, "EVENTS", "recorder")
+	consumer, err := s.js.Consumer(ctx, "EVENTS", "recorder")
 	if err == nil {
 		_, err = consumer.Next(jetstream.FetchContext(ctx))
 	}

@@ -87,6 +87,16 @@ func checkRestoredDatabase(l *inboxLab) {
 	}
 }
 
+func checkWorkQueueIsNotReadAgain(l *inboxLab) {
+	l.must(l.js.DeleteStream(l.Context(), "EVENTS"))
+	l.createStream(jetstream.WorkQueuePolicy)
+	p := l.startRecorder()
+	l.exec(`select inbox_read_again('EVENTS', 'recorder')`)
+	l.runPrintedStatement(p, "inbox_continue")
+	l.sendPlaced("1")
+	l.requireHandled("1")
+}
+
 func checkSecondDatabase(l *inboxLab) {
 	first := l.startRecorder()
 	l.sendPlaced("1")

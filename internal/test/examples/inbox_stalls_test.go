@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"net"
 	"net/url"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -135,6 +137,46 @@ func TestInboxStartsTogetherOnACluster(t *testing.T) {
 	})
 }
 
+// NATS writes a durable consumer's state later than the stream's. The test has the old state come back, as a crash does.
+func TestInboxPassesARemovedMessageThatAwaitsItsAck(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
+		l := newInboxLab(setupWithoutOutbox(t), programs, 1)
+		server := l.useNATSProcesses(testenv.OldestNATS, 1, jetstream.WorkQueuePolicy)[0]
+		natsURL := "NATS_URL=" + server.URL()
+		state := filepath.Join(server.Store(), "jetstream", "$G", "streams", "EVENTS", "obs", "recorder", "o.dat")
+		restart := func(meanwhile func()) {
+			server.Terminate()
+			testenv.Eventually(l, "the server's end", func() bool { return !server.Running() })
+			meanwhile()
+			server.Start()
+			testenv.Eventually(l, "the stream", func() bool {
+				_, err := l.js.Stream(t.Context(), "EVENTS")
+				return err == nil
+			})
+		}
+		l.stop(l.startRecorder(natsURL, "TIMEOUT_MILLIS=1000"))
+		l.sendEvent("events.user.created", "stays")
+		l.sendPlaced("1")
+		testenv.Eventually(l, "a delivery", l.takeOneMessage)
+		var oldState []byte
+		restart(func() {
+			var err error
+			oldState, err = os.ReadFile(state)
+			l.must(err)
+		})
+		p := l.startRecorder(natsURL, "TIMEOUT_MILLIS=1000")
+		l.awaitIdle("recorder")
+		l.stop(p)
+		restart(func() { l.must(os.WriteFile(state, oldState, 0o600)) })
+
+		l.sendPlaced("2")
+		l.startRecorder(natsURL, "TIMEOUT_MILLIS=1000").WaitLog("waiting for an older message")
+		l.requireHandled("1 2")
+	})
+}
+
 // The handler has the pool's only connection for longer than the lease lasts.
 func TestInboxWithOneConnection(t *testing.T) {
 	testenv.Full(t)
@@ -156,19 +198,4 @@ func addParameter(l *inboxLab, address, name, value string) string {
 	query.Set(name, value)
 	parsed.RawQuery = query.Encode()
 	return parsed.String()
-}
-
-// The client never sends the rows of its COPY, as if it were frozen.
-func TestInboxLimitEndsACopy(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	s := setupOn(t, testenv.OwnPostgresSince(t, 17, nil).URL("postgres"))
-	s.installInbox()
-	frozen := s.connect().PgConn()
-	frozen.Exec(t.Context(), `begin; select inbox_limit(500); select inbox_claim('email', 'ce-id: 1'); copy inbox_leases from stdin`)
-	s.awaitCount(1, `select count(*) from pg_stat_progress_copy`)
-	s.awaitCount(0, `select count(*) from pg_stat_progress_copy`)
-	if !s.claim("inbox_claim", "ce-id: 1") {
-		t.Error("the claim wasn't rolled back")
-	}
 }

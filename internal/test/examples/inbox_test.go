@@ -53,6 +53,7 @@ var singleInboxCases = map[string]func(*inboxLab){
 	"typo at the first start":     checkTypoAtTheFirstStart,
 	"overlapping subjects":        checkOverlappingSubjects,
 	"second database":             checkSecondDatabase,
+	"work queue isn't read again": checkWorkQueueIsNotReadAgain,
 	"pruned keys":                 checkPrunedKeys,
 	"missing durable consumer":    checkMissingDurableConsumer,
 	"writes after a rollback":     checkWritesAfterRollback,
