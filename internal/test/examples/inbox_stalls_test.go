@@ -191,6 +191,34 @@ func TestInboxWithOneConnection(t *testing.T) {
 	}
 }
 
+func TestInboxBehindPgBouncer(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
+		l := newInboxLab(setupWithoutOutbox(t), programs, 10)
+		pooled := testenv.Pooler(t, l.url, "extra_float_digits")
+		l.rejectEffects("a2")
+		l.sendOfAggregates("a1 a2 a3 b1")
+		l.startRecorder("DATABASE_URL=" + addParameter(l, pooled, "default_query_exec_mode", "cache_describe"))
+		l.requireHandled("a1 b1")
+		l.rejectEffects("")
+		l.exec(`update dead_letters set retry = true where not is_follower`)
+		l.requireHandled("a1 b1 a2 a3")
+	})
+}
+
+// PgBouncer lacks prepared statements by default before 1.24. The second process gets the first one's backend.
+func TestInboxNamesTheSettingForPgBouncer(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	l := newInboxLab(setupWithoutOutbox(t), buildInboxInGo(t), 1)
+	pooled := "DATABASE_URL=" + testenv.Pooler(t, l.url, "extra_float_digits")
+	first := l.launchRecorder(pooled)
+	second := l.launchRecorder(pooled)
+	l.sendPlaced("1")
+	testenv.Eventually(l, "the advice", func() bool { return strings.Contains(first.Logs()+second.Logs(), "default_query_exec_mode=cache_describe") })
+}
+
 func addParameter(l *inboxLab, address, name, value string) string {
 	parsed, err := url.Parse(address)
 	l.must(err)
