@@ -34,7 +34,7 @@ begin
     if not exists (select from pg_namespace where nspname = target_schema) then
         execute 'create schema ' || quote_ident(target_schema);
     end if;
-    -- Each function that reads a table keeps this path, so the path of its caller doesn't matter.
+    -- The functions keep this path, so the path of their caller doesn't matter. A few that only other functions call, for each event, save that cost.
     perform set_config('search_path', quote_ident(target_schema) || ', pg_temp', true);
 
 <<definitions>>
@@ -216,11 +216,20 @@ begin
     -- Subjects
 
     -- Reports whether the first filter matches every subject that the second one does. The second can also be a message's subject.
-    create or replace function inbox_covers(wide text, narrow text) returns boolean language sql immutable as $$
-        select (cardinality(w) = cardinality(n) or w[cardinality(w)] = '>' and cardinality(w) < cardinality(n))
-            and not exists (select from unnest(w, n) as token (a, b) where a <> '>' and a <> b and (a <> '*' or b = '>'))
-        from string_to_array(wide, '.') as w, string_to_array(narrow, '.') as n
-    $$;
+    create or replace function inbox_covers(wide text, narrow text) returns boolean language plpgsql immutable strict as $$
+    declare
+        wide_tokens constant text[] := string_to_array(wide, '.');
+        narrow_tokens constant text[] := string_to_array(narrow, '.');
+    begin
+        for i in 1 .. least(cardinality(wide_tokens), cardinality(narrow_tokens)) loop
+            if wide_tokens[i] = '>' then
+                return true;
+            elsif wide_tokens[i] <> narrow_tokens[i] and (wide_tokens[i] <> '*' or narrow_tokens[i] = '>') then
+                return false;
+            end if;
+        end loop;
+        return cardinality(wide_tokens) = cardinality(narrow_tokens);
+    end $$;
 
     create or replace function inbox_any_covers(filters text[], narrow text) returns boolean
     language plpgsql immutable set search_path from current as $$
@@ -323,7 +332,7 @@ begin
 
     -- Writes a key to the inbox, and reports whether its event is new. If another transaction is writing the same key, it waits.
     create or replace function inbox_write_key(consumer_name text, key_source text, key_id text, key_version text, sweep timestamptz, stored timestamptz)
-    returns boolean language plpgsql set search_path from current as $$
+    returns boolean language plpgsql as $$
     declare
         latest record; -- the version of this id that was handled last
         last_sweep timestamptz := coalesce(sweep, 'epoch');
@@ -365,12 +374,10 @@ begin
     -- Transactions and leases
 
     -- Makes this transaction's commit survive a crash, since an ack follows it. A stronger setting stays.
-    create or replace function inbox_require_flush() returns void language plpgsql as $$
-    begin
-        if current_setting('synchronous_commit') = 'off' then
-            set local synchronous_commit = local;
-        end if;
-    end $$;
+    -- Functions that run for each event call it as a variable's value, which takes less time than "perform".
+    create or replace function inbox_require_flush() returns text language sql as $$
+        select case when current_setting('synchronous_commit') = 'off' then set_config('synchronous_commit', 'local', true) end
+    $$;
 
     -- Limits the statements, lock waits and idle time of this transaction, unless its limits are shorter already.
     -- Postgres then frees the locks even if the client is frozen.
@@ -438,18 +445,17 @@ begin
 
     -- Names this copy of the database. A restart, a promotion, a restore and a copy all change the result, so no commit is lost while it stays
     -- the same. The path has the ids of the database and of the table's file.
-    create or replace function inbox_instance() returns text language plpgsql stable set search_path from current as $$
+    create or replace function inbox_instance() returns text language plpgsql stable as $$
     begin
         return extract(epoch from pg_postmaster_start_time()) || ' ' || pg_relation_filepath('inbox_durables');
     end $$;
 
     -- Returns a durable consumer's row, if what inbox_plan has said of it still holds. A pool can reconnect to another instance unseen.
-    create or replace function inbox_verify(durable_id uuid, instance text) returns inbox_durables
-    language plpgsql set search_path from current as $$
+    create or replace function inbox_verify(durable_id uuid, instance text) returns inbox_durables language plpgsql as $$
     declare
+        flush constant text := inbox_require_flush();
         d inbox_durables;
     begin
-        perform inbox_require_flush();
         select * into d from inbox_durables where id = durable_id and state = 'linked' and stop_reason is null and decision is null;
         if not found or instance is distinct from inbox_instance() then
             raise 'the database or the durable consumer has changed since the last check' using errcode = '55I01';
@@ -516,6 +522,11 @@ begin
             -- An older library records no place. Its ack can come a while after its claim.
             and not exists (select from inbox where handled_at > place.placed_at - interval '1 minute' and consumer = d.consumer and stored_at is null);
     end $$;
+
+    -- Rules out inbox_has_passed for most messages, without a query.
+    create or replace function inbox_may_have_passed(d inbox_durables, message_sequence bigint, stored timestamptz) returns boolean language sql immutable as $$
+        select (stored <= d.pruned_until) is true or message_sequence <= d.reread_until
+    $$;
 
     -- Reports whether a message needs no claim, although the inbox may lack its key. That applies if the key was pruned. It also applies if
     -- the durable consumer has gone back to a time before the message's subject was added.
@@ -589,8 +600,9 @@ begin
     -- Writes a key to the inbox, and reports whether its event is new. If another transaction is writing the same key, it waits.
     create or replace function inbox_record(consumer_name text, key_source text, key_id text, key_version text, sweep timestamptz)
     returns boolean language plpgsql set search_path from current as $$
+    declare
+        flush constant text := inbox_require_flush();
     begin
-        perform inbox_require_flush();
         if inbox_write_key(consumer_name, key_source, key_id, key_version, sweep, null) then
             return true;
         end if;
@@ -666,7 +678,7 @@ begin
             version := inbox_text(parsed.version);
             stored := inbox_time(unix_nanoseconds[i]);
             result := null;
-            if (stored <= d.pruned_until or sequences[i] <= d.reread_until) and inbox_has_passed(d, sequences[i], stored, subjects[i]) then
+            if inbox_may_have_passed(d, sequences[i], stored) and inbox_has_passed(d, sequences[i], stored, subjects[i]) then
                 result := 'repeat';
             elsif parsed.is_replay then
                 -- A replay is another attempt at a dead letter, unless that one is held.
@@ -782,7 +794,7 @@ begin
         is_new boolean := true;
     begin
         insert into inbox_places values (d.id, message_sequence, message_delivery, stored);
-        if inbox_has_passed(d, message_sequence, stored, message_subject) then
+        if inbox_may_have_passed(d, message_sequence, stored) and inbox_has_passed(d, message_sequence, stored, message_subject) then
             return false;
         end if;
         begin

@@ -3,8 +3,9 @@
 -- Writes a key to the inbox, and reports whether its event is new. If another transaction is writing the same key, it waits.
 create or replace function inbox_record(consumer_name text, key_source text, key_id text, key_version text, sweep timestamptz)
 returns boolean language plpgsql set search_path from current as $$
+declare
+    flush constant text := inbox_require_flush();
 begin
-    perform inbox_require_flush();
     if inbox_write_key(consumer_name, key_source, key_id, key_version, sweep, null) then
         return true;
     end if;
@@ -80,7 +81,7 @@ begin
         version := inbox_text(parsed.version);
         stored := inbox_time(unix_nanoseconds[i]);
         result := null;
-        if (stored <= d.pruned_until or sequences[i] <= d.reread_until) and inbox_has_passed(d, sequences[i], stored, subjects[i]) then
+        if inbox_may_have_passed(d, sequences[i], stored) and inbox_has_passed(d, sequences[i], stored, subjects[i]) then
             result := 'repeat';
         elsif parsed.is_replay then
             -- A replay is another attempt at a dead letter, unless that one is held.

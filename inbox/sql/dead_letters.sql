@@ -74,7 +74,7 @@ declare
     is_new boolean := true;
 begin
     insert into inbox_places values (d.id, message_sequence, message_delivery, stored);
-    if inbox_has_passed(d, message_sequence, stored, message_subject) then
+    if inbox_may_have_passed(d, message_sequence, stored) and inbox_has_passed(d, message_sequence, stored, message_subject) then
         return false;
     end if;
     begin

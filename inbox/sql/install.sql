@@ -33,7 +33,7 @@ begin
     if not exists (select from pg_namespace where nspname = target_schema) then
         execute 'create schema ' || quote_ident(target_schema);
     end if;
-    -- Each function that reads a table keeps this path, so the path of its caller doesn't matter.
+    -- The functions keep this path, so the path of their caller doesn't matter. A few that only other functions call, for each event, save that cost.
     perform set_config('search_path', quote_ident(target_schema) || ', pg_temp', true);
 
 <<definitions>>

@@ -47,7 +47,7 @@ $$;
 
 -- Writes a key to the inbox, and reports whether its event is new. If another transaction is writing the same key, it waits.
 create or replace function inbox_write_key(consumer_name text, key_source text, key_id text, key_version text, sweep timestamptz, stored timestamptz)
-returns boolean language plpgsql set search_path from current as $$
+returns boolean language plpgsql as $$
 declare
     latest record; -- the version of this id that was handled last
     last_sweep timestamptz := coalesce(sweep, 'epoch');

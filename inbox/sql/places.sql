@@ -5,18 +5,17 @@
 
 -- Names this copy of the database. A restart, a promotion, a restore and a copy all change the result, so no commit is lost while it stays
 -- the same. The path has the ids of the database and of the table's file.
-create or replace function inbox_instance() returns text language plpgsql stable set search_path from current as $$
+create or replace function inbox_instance() returns text language plpgsql stable as $$
 begin
     return extract(epoch from pg_postmaster_start_time()) || ' ' || pg_relation_filepath('inbox_durables');
 end $$;
 
 -- Returns a durable consumer's row, if what inbox_plan has said of it still holds. A pool can reconnect to another instance unseen.
-create or replace function inbox_verify(durable_id uuid, instance text) returns inbox_durables
-language plpgsql set search_path from current as $$
+create or replace function inbox_verify(durable_id uuid, instance text) returns inbox_durables language plpgsql as $$
 declare
+    flush constant text := inbox_require_flush();
     d inbox_durables;
 begin
-    perform inbox_require_flush();
     select * into d from inbox_durables where id = durable_id and state = 'linked' and stop_reason is null and decision is null;
     if not found or instance is distinct from inbox_instance() then
         raise 'the database or the durable consumer has changed since the last check' using errcode = '55I01';
@@ -83,6 +82,11 @@ begin
         -- An older library records no place. Its ack can come a while after its claim.
         and not exists (select from inbox where handled_at > place.placed_at - interval '1 minute' and consumer = d.consumer and stored_at is null);
 end $$;
+
+-- Rules out inbox_has_passed for most messages, without a query.
+create or replace function inbox_may_have_passed(d inbox_durables, message_sequence bigint, stored timestamptz) returns boolean language sql immutable as $$
+    select (stored <= d.pruned_until) is true or message_sequence <= d.reread_until
+$$;
 
 -- Reports whether a message needs no claim, although the inbox may lack its key. That applies if the key was pruned. It also applies if
 -- the durable consumer has gone back to a time before the message's subject was added.

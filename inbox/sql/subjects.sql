@@ -1,11 +1,20 @@
 -- Subjects
 
 -- Reports whether the first filter matches every subject that the second one does. The second can also be a message's subject.
-create or replace function inbox_covers(wide text, narrow text) returns boolean language sql immutable as $$
-    select (cardinality(w) = cardinality(n) or w[cardinality(w)] = '>' and cardinality(w) < cardinality(n))
-        and not exists (select from unnest(w, n) as token (a, b) where a <> '>' and a <> b and (a <> '*' or b = '>'))
-    from string_to_array(wide, '.') as w, string_to_array(narrow, '.') as n
-$$;
+create or replace function inbox_covers(wide text, narrow text) returns boolean language plpgsql immutable strict as $$
+declare
+    wide_tokens constant text[] := string_to_array(wide, '.');
+    narrow_tokens constant text[] := string_to_array(narrow, '.');
+begin
+    for i in 1 .. least(cardinality(wide_tokens), cardinality(narrow_tokens)) loop
+        if wide_tokens[i] = '>' then
+            return true;
+        elsif wide_tokens[i] <> narrow_tokens[i] and (wide_tokens[i] <> '*' or narrow_tokens[i] = '>') then
+            return false;
+        end if;
+    end loop;
+    return cardinality(wide_tokens) = cardinality(narrow_tokens);
+end $$;
 
 create or replace function inbox_any_covers(filters text[], narrow text) returns boolean
 language plpgsql immutable set search_path from current as $$

@@ -1,12 +1,10 @@
 -- Transactions and leases
 
 -- Makes this transaction's commit survive a crash, since an ack follows it. A stronger setting stays.
-create or replace function inbox_require_flush() returns void language plpgsql as $$
-begin
-    if current_setting('synchronous_commit') = 'off' then
-        set local synchronous_commit = local;
-    end if;
-end $$;
+-- Functions that run for each event call it as a variable's value, which takes less time than "perform".
+create or replace function inbox_require_flush() returns text language sql as $$
+    select case when current_setting('synchronous_commit') = 'off' then set_config('synchronous_commit', 'local', true) end
+$$;
 
 -- Limits the statements, lock waits and idle time of this transaction, unless its limits are shorter already.
 -- Postgres then frees the locks even if the client is frozen.

@@ -3,7 +3,7 @@ package main
 // brokenInbox has faults that let a consumer lose an effect, or get a wrong event.
 var brokenInbox = []guardedFault{
 	{
-		fault{"inbox: an ack follows a commit that isn't flushed", "inbox/inbox.sql", "set local synchronous_commit = local;", "null;"},
+		fault{"inbox: an ack follows a commit that isn't flushed", "inbox/inbox.sql", "set_config('synchronous_commit', 'local', true)", "''"},
 		guard{"internal/test/examples", "TestInboxFlushesBeforeItAcknowledges"},
 	},
 	{
