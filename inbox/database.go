@@ -56,20 +56,35 @@ func (c *Consumer) queryRow(ctx context.Context, result any, function string, ar
 	return c.callFunction(ctx, conn, result, function, args...)
 }
 
-// runTransaction commits if work succeeds within the timeout. The options have the statements that begin and commit.
-func (c *Consumer) runTransaction(ctx context.Context, timeout time.Duration, options pgx.TxOptions, work func(context.Context, pgx.Tx) error) error {
+// transaction describes one of the inbox's transactions.
+type transaction struct {
+	timeout time.Duration
+	// opening begins the transaction. Its statements take one round trip together.
+	opening *pgx.Batch
+}
+
+func (c *Consumer) newTransaction(timeout time.Duration, options pgx.TxOptions) transaction {
+	opening := &pgx.Batch{}
+	opening.BeginTx(options)
+	opening.Queue(`select `+c.formatCall("inbox_limit", 1), timeout.Milliseconds())
+	return transaction{timeout: timeout, opening: opening}
+}
+
+// runTransaction commits if the opening and then work succeed within the timeout.
+func (c *Consumer) runTransaction(ctx context.Context, t transaction, work func(context.Context, pgx.Tx) error) error {
 	conn, err := c.acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Release()
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, t.timeout)
 	defer cancel()
-	tx, err := conn.BeginTx(ctx, options)
-	if err != nil {
+	opened := conn.SendBatch(ctx, t.opening)
+	tx := opened.Tx()
+	defer func() { _ = tx.Rollback(ctx) }() // if that fails, pgx closes the connection
+	if err := opened.Close(); err != nil {
 		return c.explain(err)
 	}
-	defer func() { _ = tx.Rollback(ctx) }() // if that fails, pgx closes the connection
 	if err := work(ctx, tx); err != nil {
 		return err
 	}
@@ -78,6 +93,5 @@ func (c *Consumer) runTransaction(ctx context.Context, timeout time.Duration, op
 
 // runOwnTransaction is runTransaction for work that calls no handler. Each of its statements sees what others have committed.
 func (c *Consumer) runOwnTransaction(ctx context.Context, timeout time.Duration, work func(context.Context, pgx.Tx) error) error {
-	begin := fmt.Sprintf(`begin isolation level read committed; select %s(%d)`, c.qualify("inbox_limit"), timeout.Milliseconds())
-	return c.runTransaction(ctx, timeout, pgx.TxOptions{BeginQuery: begin}, work)
+	return c.runTransaction(ctx, c.newTransaction(timeout, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}), work)
 }

@@ -69,14 +69,16 @@ func (p *process) retryDeadLetter(ctx context.Context) {
 func (p *process) attemptDeadLetter(ctx context.Context, link link) (letter *int64, a attempt) {
 	a = newAttempt(Event{})
 	began := time.Now()
-	a.err = p.runHandlerTransaction(ctx, func(ctx context.Context, tx pgx.Tx) error {
-		err := p.callFunction(ctx, tx, &letter, "inbox_lock_retry", p.Name, link.durableID, link.instance, link.subjects)
-		if err != nil || letter == nil || *letter == 0 {
-			return err
+	t := p.newHandlerTransaction()
+	t.opening.Queue(`select `+p.formatCall("inbox_lock_retry", 4), p.Name, link.durableID, link.instance, link.subjects).
+		QueryRow(func(row pgx.Row) error { return row.Scan(&letter) })
+	a.err = p.runHandlerTransaction(ctx, t, func(ctx context.Context, tx pgx.Tx) error {
+		if letter == nil || *letter == 0 {
+			return nil
 		}
 		var source, id, version string
 		var subject, headers, payload []byte
-		err = tx.QueryRow(ctx, `select result, source, event_id, version, subject, headers, payload from `+p.formatCall("inbox_claim_letter", 1), *letter).
+		err := tx.QueryRow(ctx, `select result, source, event_id, version, subject, headers, payload from `+p.formatCall("inbox_claim_letter", 1), *letter).
 			Scan((*string)(&a.results[0]), &source, &id, &version, &subject, &headers, &payload)
 		if err != nil {
 			return p.explain(err)

@@ -37,8 +37,10 @@ func (p *process) handle(ctx context.Context, batch []core.Message) {
 		began := time.Now()
 		a.err = p.readKeys(a)
 		if a.err == nil {
-			a.err = p.runHandlerTransaction(ctx, func(ctx context.Context, tx pgx.Tx) error {
-				if err := p.claim(ctx, tx, link, batch, a); err != nil {
+			t := p.newHandlerTransaction()
+			p.queueClaim(t.opening, link, batch, a)
+			a.err = p.runHandlerTransaction(ctx, t, func(ctx context.Context, tx pgx.Tx) error {
+				if err := p.saveFollowers(ctx, tx, link, batch, a); err != nil {
 					return err
 				}
 				return p.callHandler(ctx, tx, a.listNewEvents())
@@ -68,8 +70,8 @@ func (c *Consumer) readKeys(a attempt) (err error) {
 	return nil
 }
 
-// claim sets the attempt's results and the keys of its events, and saves the followers among them.
-func (p *process) claim(ctx context.Context, tx pgx.Tx, link link, batch []core.Message, a attempt) error {
+// queueClaim queues the claim of the messages. Its result sets the attempt's results, and the keys of its events.
+func (p *process) queueClaim(statements *pgx.Batch, link link, batch []core.Message, a attempt) {
 	var newestDelivery uint64
 	sequences := make([]int64, len(batch))
 	times := make([]int64, len(batch))
@@ -83,17 +85,20 @@ func (p *process) claim(ctx context.Context, tx pgx.Tx, link link, batch []core.
 		headers[i] = formatHeader(m.Header)
 	}
 	args := []any{p.Name, link.durableID, link.instance, newestDelivery, sequences, times, subjects, headers, a.keys}
-	rows, _ := tx.Query(ctx, `select result, source, event_id, version from `+p.formatCall("inbox_claim_messages", len(args)), args...)
-	defer rows.Close()
-	for i := 0; rows.Next(); i++ {
-		e := &a.events[i]
-		if err := rows.Scan((*string)(&a.results[i]), &e.Source, &e.ID, &e.Version); err != nil {
-			return err
+	sql := `select result, source, event_id, version from ` + p.formatCall("inbox_claim_messages", len(args))
+	statements.Queue(sql, args...).Query(func(rows pgx.Rows) error {
+		for i := 0; rows.Next(); i++ {
+			e := &a.events[i]
+			if err := rows.Scan((*string)(&a.results[i]), &e.Source, &e.ID, &e.Version); err != nil {
+				return err
+			}
 		}
-	}
-	if err := rows.Err(); err != nil {
-		return p.explain(err)
-	}
+		return rows.Err()
+	})
+}
+
+// saveFollowers saves the messages that the claim has found held.
+func (p *process) saveFollowers(ctx context.Context, tx pgx.Tx, link link, batch []core.Message, a attempt) error {
 	for i, m := range batch {
 		if a.results[i] != ResultFollower {
 			continue

@@ -12,21 +12,20 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-const (
-	// beginFormat takes the name of inbox_limit, the timeout in milliseconds, and the name of inbox_refuse_commit.
-	// While the cursor is open, a commit fails. After a rollback it is gone, and so commitSQL fails.
-	beginFormat = `begin; select %s(%d); declare inbox_guard cursor with hold for select %s()`
-	commitSQL   = `close inbox_guard; commit`
-)
-
 var errTransactionEnded = errors.New("the handler must not end its transaction, or ignore the error of a query")
 
-// runHandlerTransaction commits if work succeeds within the timeout. Work can't commit by itself.
-func (p *process) runHandlerTransaction(ctx context.Context, work func(context.Context, pgx.Tx) error) error {
-	options := pgx.TxOptions{CommitQuery: commitSQL,
-		BeginQuery: fmt.Sprintf(beginFormat, p.qualify("inbox_limit"), p.timeout().Milliseconds(), p.qualify("inbox_refuse_commit"))}
+// newHandlerTransaction returns a transaction that a handler can't commit. While the cursor is open, a commit fails. After a rollback the
+// cursor is gone, and so closing it fails.
+func (c *Consumer) newHandlerTransaction() transaction {
+	t := c.newTransaction(c.timeout(), pgx.TxOptions{CommitQuery: `close inbox_guard; commit`})
+	t.opening.Queue(`declare inbox_guard cursor with hold for select ` + c.formatCall("inbox_refuse_commit", 0))
+	return t
+}
+
+// runHandlerTransaction is runTransaction for the result of newHandlerTransaction.
+func (p *process) runHandlerTransaction(ctx context.Context, t transaction, work func(context.Context, pgx.Tx) error) error {
 	isCommitting := false
-	err := p.runTransaction(ctx, p.timeout(), options, func(ctx context.Context, tx pgx.Tx) error {
+	err := p.runTransaction(ctx, t, func(ctx context.Context, tx pgx.Tx) error {
 		defer p.watchOverdue()()
 		err := work(ctx, tx)
 		isCommitting = err == nil
