@@ -1,7 +1,7 @@
 package inbox
 
-// This file speaks JetStream's protocol itself. The SQL gets and returns its JSON as it is, so no member of a config is lost. And the
-// pulls of nats.go take a message with the header Status and no payload for a word from the server.
+// This file speaks JetStream's protocol itself. The SQL gets and returns its JSON as it is, so no member of a config is lost. Also,
+// nats.go's pulls mistake a message with the header Status and no payload for a status from the server.
 
 import (
 	"cmp"

@@ -167,7 +167,7 @@ func (p *process) takeLockedStep(ctx context.Context, tx pgx.Tx, request *planRe
 	switch step.Step {
 	case "request":
 		_, err = p.api.request(ctx, step.API, []byte(step.Body))
-		if err != nil && step.Remedy != "" {
+		if errors.Is(err, nats.ErrPermissionViolation) && step.Remedy != "" {
 			err = haltError{fmt.Errorf("%w: %s", err, step.Remedy)}
 		}
 	case "read_stream":

@@ -47,7 +47,7 @@ type Consumer struct {
 	// Subjects takes the place of Subject, for several. If two overlap, one must cover the other.
 	Subjects []string
 
-	// Key returns the order key of an event. A dead letter holds the later events with its key, and an empty key holds nothing.
+	// Key returns the order key of an event. Later events with the key of a dead letter wait for it, unless that key is empty.
 	// The result must depend only on the event.
 	//
 	// Defaults to the event's source, aggregate type and aggregate id.
@@ -102,8 +102,8 @@ type Consumer struct {
 // Run creates or updates the durable consumer, and handles its events until ctx ends. It then finishes the current transaction, and
 // returns nil.
 //
-// Run logs an outage of Postgres or NATS, and waits for its end. If the database lacks the effects of acknowledged events, as after
-// a restore, it logs two statements, and waits until an operator has run one.
+// Run logs an outage of Postgres or NATS, and waits for its end. If the database has lost the commits of acknowledged events, as after
+// a restore, Run handles no event until an operator has run one of two SQL statements. The log has both.
 //
 // It returns an error if NATS doesn't answer at the start, or if waiting won't help: the stream or the durable consumer is missing,
 // somebody has changed that consumer's limits, the inbox's SQL is missing or too old, or the connection to NATS is closed. Fix the

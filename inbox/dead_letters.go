@@ -43,7 +43,7 @@ func (p *process) saveDeadLetter(ctx context.Context, m core.Message) {
 	})
 }
 
-// retryDeadLetter makes one attempt at the oldest dead letter that is due. A failure resets its column retry.
+// retryDeadLetter makes one attempt at the oldest dead letter whose column retry is true. A failure resets that column.
 func (p *process) retryDeadLetter(ctx context.Context) {
 	link := p.link
 	p.begin(func() func() {

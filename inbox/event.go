@@ -46,7 +46,7 @@ const (
 	ResultFailed Result = "failed"
 	// ResultDeadLetter means that the event is in the table dead_letters: it was just saved there, or its retry has failed.
 	ResultDeadLetter Result = "dead_letter"
-	// ResultFollower means that a dead letter holds the event's key. The event was saved behind it, and the handler wasn't called.
+	// ResultFollower means that a dead letter has the event's order key. The event was saved to wait for it, and the handler wasn't called.
 	ResultFollower Result = "follower"
 )
 

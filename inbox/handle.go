@@ -127,7 +127,7 @@ func (a attempt) listNewEvents() []Event {
 func (p *process) reportSuccess(a attempt) {
 	for i, e := range a.events {
 		if a.results[i] == ResultFollower {
-			p.logRarely(slog.LevelWarn, "saving events behind a dead letter with their key: retry or delete that one to release them")
+			p.logRarely(slog.LevelWarn, "a dead letter holds later events with its order key, so they are saved in dead_letters, too: retry or delete it to release them")
 		}
 		p.report(Outcome{Result: a.results[i], Event: e, Duration: a.duration})
 	}

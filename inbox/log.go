@@ -23,16 +23,17 @@ func (p *process) logRarely(level slog.Level, message string, args ...any) {
 	}
 }
 
-func (p *process) explainWait(cause core.Cause) {
-	switch cause {
+func (p *process) explainWait(wait core.Explain) {
+	switch wait.Cause {
 	case core.OtherHolder:
 		p.logRarely(slog.LevelInfo, "waiting for an older message, which is still on its way or was delivered to another process")
 	case core.OtherReader:
-		p.logRarely(slog.LevelWarn, "events wait, since another reader keeps getting this durable consumer's messages: stop it, or give it its own")
+		p.logRarely(slog.LevelWarn, "events wait, since another client pulls from this durable consumer: stop that client, or give it a durable consumer of its own")
 	case core.OthersSubject:
 		p.logRarely(slog.LevelInfo, "leaving the next event to a process that has its subject")
 	case core.UnwantedSubject:
-		p.logRarely(slog.LevelWarn, "no process wants the next event's subject: events wait for about 30 s, and then that subject is dropped")
+		p.logRarely(slog.LevelWarn, "events wait, since no running process has the next one's subject. Unless you start one, that subject is taken out of the filter in about 30 s",
+			"subject", wait.Subject)
 	case core.Silence:
 		// A pull that NATS doesn't permit shows only in the connection's last error.
 		p.logRarely(slog.LevelWarn, "waiting for NATS, which hasn't answered a pull", "last_error", p.api.nc.LastError())

@@ -13,7 +13,7 @@ import (
 	"outbox-relay/inbox/internal/core"
 )
 
-// leaveTimeout limits each step of a stop that only saves other processes some time.
+// leaveTimeout limits the waits for NATS and for Postgres at a stop. They only help another process to take over sooner.
 const leaveTimeout = time.Second
 
 // process is the state of one call of Run. It carries out the core's actions, and reports their results.
@@ -26,7 +26,7 @@ type process struct {
 	// id is the name under which this process holds the lease, and announces its subjects.
 	id   string
 	core *core.Process
-	// results has functions that Run's goroutine calls. Only they may call the core's methods for other goroutines.
+	// results has functions that Run's goroutine calls. Other goroutines must not call the core, and send such a function instead.
 	results chan func()
 
 	// running counts the goroutines that haven't sent their result yet.
@@ -135,7 +135,7 @@ func (p *process) perform(ctx context.Context, action core.Action) {
 		p.log.Warn("not handled yet", "event", p.failed.events[0].ID, "again_in", action.Delay, "error", p.failed.err)
 		p.reportFailure(ResultFailed, p.failed)
 	case core.Explain:
-		p.explainWait(action.Cause)
+		p.explainWait(action)
 	case core.GiveUp:
 		p.fail(p.checkErr)
 	}

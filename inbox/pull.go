@@ -109,7 +109,7 @@ func (p *process) ackRemoved(ctx context.Context, action core.AckRemoved) {
 		err := p.api.ackRemoved(ctx, action.First, action.Last)
 		return func() {
 			if err != nil && ctx.Err() == nil {
-				p.logRarely(slog.LevelWarn, "can't tell whether the stream still has the older message", "error", err)
+				p.logRarely(slog.LevelWarn, "events wait for an unacknowledged message, and the check whether the stream has removed it has failed", "error", err)
 			}
 		}
 	})

@@ -56,7 +56,7 @@ func (p *process) watchOverdue() (stop func()) {
 func (c *Consumer) callHandler(ctx context.Context, tx pgx.Tx, events []Event) (err error) {
 	defer recoverPanic(&err)
 	guard := &transactionGuard{outer: tx}
-	defer guard.hasEnded.Store(true)
+	defer guard.hasReturned.Store(true)
 	guarded := handlerTx{Tx: tx, guard: guard}
 	if c.DoBatch != nil && len(events) > 0 {
 		return c.DoBatch(ctx, guarded, events)
@@ -82,13 +82,13 @@ func recoverPanic(err *error) {
 // transactionGuard notices that a handler's own statement has ended the transaction. Each later statement would commit by itself.
 type transactionGuard struct {
 	outer pgx.Tx
-	// hasEnded is true after the handler has returned. The connection may then belong to somebody else.
-	hasEnded atomic.Bool
+	// hasReturned is true after the handler has returned. The connection may then belong to somebody else.
+	hasReturned atomic.Bool
 }
 
 // closeIfEnded has pgx refuse all later statements, if Postgres is no longer in the transaction.
 func (g *transactionGuard) closeIfEnded(ctx context.Context) {
-	if !g.hasEnded.Load() && g.outer.Conn().PgConn().TxStatus() == 'I' {
+	if !g.hasReturned.Load() && g.outer.Conn().PgConn().TxStatus() == 'I' {
 		_ = g.outer.Rollback(ctx) // pgx closes the transaction even if this fails
 	}
 }
@@ -100,7 +100,7 @@ type handlerTx struct {
 	isSavepoint bool
 }
 
-// Commit fails, except for a savepoint. That of the embedded transaction would close the cursor.
+// Commit fails, except for a savepoint. The embedded transaction's Commit would close the cursor, and really commit.
 func (t handlerTx) Commit(ctx context.Context) error {
 	if t.isSavepoint {
 		return t.Tx.Commit(ctx)

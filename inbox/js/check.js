@@ -87,7 +87,7 @@ class Planner {
     if (step.step === 'read_stream') this.#streamInfo = await this.#readStream()
     if (step.step === 'request') {
       await this.#api.request(step.api, step.body).catch((/** @type {unknown} */ err) => {
-        throw step.remedy ? new HaltError(`${describeError(err)}: ${step.remedy}`) : err
+        throw step.remedy && isDenied(err) ? new HaltError(`${describeError(err)}: ${step.remedy}`) : err
       })
     }
     return step
@@ -96,11 +96,15 @@ class Planner {
   // Returns the stream's info. If NATS denies that, it returns an object with the error, since the plan can do without.
   async #readStream() {
     return this.#api.request(`STREAM.INFO.${this.#settings.inbox.stream}`).catch((/** @type {unknown} */ err) => {
-      const error = describeError(err)
-      if (error.includes('PermissionViolationError')) return JSON.stringify({ error })
+      if (isDenied(err)) return JSON.stringify({ error: describeError(err) })
       throw err
     })
   }
+}
+
+/** @param {unknown} err */
+function isDenied(err) {
+  return describeError(err).includes('PermissionViolationError')
 }
 
 exports.HaltError = HaltError

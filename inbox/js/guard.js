@@ -33,7 +33,7 @@ async function guardTransaction(client, use) {
   }
 }
 
-const lateQuery = new Error('the handler has used its transaction after its attempt: await every query')
+const lateQuery = new Error('the handler has run a query after it had returned: await every query')
 
 /**
  * Fails a call of query in the way that its form expects.

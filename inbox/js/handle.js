@@ -161,7 +161,7 @@ class Handler {
   }
 
   /**
-   * Makes one attempt at the oldest dead letter that is due. A failure resets its column retry.
+   * Makes one attempt at the oldest dead letter whose column retry is true. A failure resets that column.
    * @param {Link} link
    * @returns {Promise<Report>}
    */
@@ -263,7 +263,7 @@ class Handler {
   /** @param {Attempt} attempt */
   #reportSuccess(attempt) {
     for (const { result = 'repeat', event } of attempt.items) {
-      if (result === 'follower') this.#log.writeRarely('warn', 'saving events behind a dead letter with their key: retry or delete that one to release them')
+      if (result === 'follower') this.#log.writeRarely('warn', 'a dead letter holds later events with its order key, so they are saved in dead_letters, too: retry or delete it to release them')
       this.#report(result, attempt, event)
     }
   }

@@ -7,9 +7,9 @@ const repeatIntervalMillis = 30_000
 /** @type {Record<Cause, [keyof Logger, string]>} */
 const explanations = {
   'other-holder': ['info', 'waiting for an older message, which is still on its way or was delivered to another process'],
-  'other-reader': ['warn', "events wait, since another reader keeps getting this durable consumer's messages: stop it, or give it its own"],
+  'other-reader': ['warn', "events wait, since another client pulls from this durable consumer: stop that client, or give it a durable consumer of its own"],
   'others-subject': ['info', 'leaving the next event to a process that has its subject'],
-  'unwanted-subject': ['warn', "no process wants the next event's subject: events wait for about 30 s, and then that subject is dropped"],
+  'unwanted-subject': ['warn', "events wait, since no running process has the next one's subject. Unless you start one, that subject is taken out of the filter in about 30 s"],
   'silence': ['warn', "waiting for NATS, which hasn't answered a pull"],
   'lost-acks': ['warn', 'a message keeps coming after its ack: check that the NATS user may publish to $JS.ACK.>'],
 }
@@ -56,9 +56,9 @@ class Log {
     this.write(level, message, fields)
   }
 
-  /** @param {Cause} cause */
-  explainWait(cause) {
-    this.writeRarely(...explanations[cause])
+  /** @param {{ cause: Cause, subject?: string }} wait */
+  explainWait({ cause, subject }) {
+    this.writeRarely(...explanations[cause], subject ? { subject } : undefined)
   }
 }
 

@@ -13,7 +13,7 @@ const { Log } = require('./log.js')
 const { Puller } = require('./pull.js')
 const { Database } = require('./transaction.js')
 
-// Limits each step of a stop that only saves other processes some time.
+// Limits the waits for NATS and for Postgres at a stop. They only help another process to take over sooner.
 const leaveTimeoutMillis = 1_000
 // These limit the messages that are on their way. By default, NATS disconnects a client when 64 MiB wait for it.
 const maxPullMessages = 32
@@ -146,7 +146,7 @@ class Process {
       case 'give-back': return this.api.answer(action.messages, '-NAK')
       case 'split': return this.#handler.reportSplit()
       case 'postpone': return this.#handler.reportPostponement(action.delayMillis)
-      case 'explain': return this.log.explainWait(action.cause)
+      case 'explain': return this.log.explainWait(action)
       case 'give-up': return this.#fail(this.#checkError)
     }
   }

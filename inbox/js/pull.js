@@ -93,7 +93,7 @@ class Puller {
       await this.#api.ackRemoved(first, last)
       return () => {}
     } catch (err) {
-      return () => this.#log.writeRarely('warn', "can't tell whether the stream still has the older message", { error: describeError(err) })
+      return () => this.#log.writeRarely('warn', "events wait for an unacknowledged message, and the check whether the stream has removed it has failed", { error: describeError(err) })
     }
   }
 }

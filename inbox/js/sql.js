@@ -34,7 +34,8 @@ begin
     if not exists (select from pg_namespace where nspname = target_schema) then
         execute 'create schema ' || quote_ident(target_schema);
     end if;
-    -- The functions keep this path, so the path of their caller doesn't matter. A few that only other functions call, for each event, save that cost.
+    -- The functions keep this path, so the path of their caller doesn't matter. That takes time at each call, so internal functions that
+    -- run for every event rely on their caller's path.
     perform set_config('search_path', quote_ident(target_schema) || ', pg_temp', true);
 
 <<definitions>>
@@ -67,7 +68,9 @@ begin
             || 'install the inbox in a schema of its own, with the option Schema of the library, or set inbox.schema';
     end if;
 
-    -- Tables. Check the catalog first, since "if not exists" would lock a table that needs no change.
+    -- Tables. To claim an event is to write its key to the table inbox, in the transaction of its effect: of the handler's writes.
+    --
+    -- Check the catalog first, since "if not exists" would lock a table that needs no change.
 
     if to_regclass('inbox') is null then
         -- Each event that a consumer has handled, or has saved as a dead letter.
@@ -97,7 +100,8 @@ begin
     end if;
 
     if to_regclass('dead_letters') is null then
-        -- Events that can't be handled. To try one again, set its column retry to true.
+        -- Events that have failed, and untried ones that wait for those (is_follower). To try one again, set its column retry to true.
+        -- Deleting a row gives up its event.
         create table dead_letters (
             id        bigint generated always as identity primary key,
             consumer  text not null,
@@ -150,16 +154,18 @@ begin
             first_start  jsonb, -- the deliver policy of the first durable consumer with this name
             retention    text, -- the stream's, as of the last time that a subject was dropped
 
-            -- To go back, the durable consumer with the id in "replaces" is deleted, and created again with this config.
+            -- To read the stream again, the library deletes the durable consumer, and creates it with this config. "replaces" has the old one's
+            -- id, or its creation time if it has no id.
             replaces     text,
             config       jsonb,
             reread_until bigint not null default 0, -- the last sequence that the replaced one had delivered
 
-            -- The place as of the last check. inbox_places has the newer ones.
+            -- The place is the newest message whose handling was committed here. These columns have it as of the last call of inbox_plan,
+            -- and inbox_places has the newer ones.
             sequence     bigint not null default 0,
             delivery     bigint not null default 0,
             stored_at    timestamptz,
-            placed_at    timestamptz,
+            placed_at    timestamptz, -- when the place was recorded
             pruned_until timestamptz, -- the newest stored_at of a pruned key
 
             -- No event is handled while there is a stop_reason. An operator ends that with a decision.
@@ -174,8 +180,8 @@ begin
         create table inbox_subjects (
             durable         uuid not null,
             subject         text not null,
-            first_sequence  bigint not null default 0, -- the subject was added after earlier messages had passed
-            dropped_at      bigint, -- the first sequence that may be unhandled, if the filter no longer has the subject
+            first_sequence  bigint not null default 0, -- the first sequence to handle, if the subject was added later
+            skipped_from    bigint, -- null while the filter has the subject. Otherwise the first sequence that may be unhandled
             pruned_sequence bigint not null default 0,
             primary key (durable, subject)
         );
@@ -280,7 +286,7 @@ begin
     begin
         return exists (select from inbox_durables as d join inbox_subjects as s on s.durable = d.id
             where d.consumer = consumer_name and d.stream = coalesce(stream_name, d.stream) and d.state <> 'replaced'
-                and s.dropped_at is null and inbox_matches(s.subject, escaped_subject));
+                and s.skipped_from is null and inbox_matches(s.subject, escaped_subject));
     end $$;
 
     -- Keys
@@ -507,8 +513,8 @@ begin
 
     -- Reports whether NATS has acks that this database has no record of.
     --
-    -- The floor's sequence also passes messages that the filter has skipped, and its delivery number also passes redeliveries. So both must be
-    -- beyond the place. The metadata names the instance that was last found complete, and that one needs no comparison.
+    -- The ack floor's sequence also advances over messages that the filter has skipped, and its delivery number over redeliveries. So both must
+    -- be beyond the place. The metadata names the last instance of the database that had every commit, and that one needs no comparison.
     create or replace function inbox_lacks_effects(d inbox_durables, info jsonb) returns boolean
     language plpgsql stable set search_path from current as $$
     declare
@@ -523,19 +529,19 @@ begin
             and not exists (select from inbox where handled_at > place.placed_at - interval '1 minute' and consumer = d.consumer and stored_at is null);
     end $$;
 
-    -- Rules out inbox_has_passed for most messages, without a query.
-    create or replace function inbox_may_have_passed(d inbox_durables, message_sequence bigint, stored timestamptz) returns boolean language sql immutable as $$
+    -- Rules out inbox_should_skip for most messages, without a query.
+    create or replace function inbox_may_skip(d inbox_durables, message_sequence bigint, stored timestamptz) returns boolean language sql immutable as $$
         select (stored <= d.pruned_until) is true or message_sequence <= d.reread_until
     $$;
 
-    -- Reports whether a message needs no claim, although the inbox may lack its key. That applies if the key was pruned. It also applies if
-    -- the durable consumer has gone back to a time before the message's subject was added.
-    create or replace function inbox_has_passed(d inbox_durables, message_sequence bigint, stored timestamptz, subject bytea) returns boolean
+    -- Reports whether to skip a message, although the inbox may lack its key. That applies if the key was pruned. It also applies if the
+    -- stream is read again, and the message is from before its subject was added.
+    create or replace function inbox_should_skip(d inbox_durables, message_sequence bigint, stored timestamptz, subject bytea) returns boolean
     language plpgsql stable set search_path from current as $$
     begin
         return (select bool_or(message_sequence <= s.pruned_sequence) and stored <= d.pruned_until
                 or message_sequence < min(s.first_sequence) and message_sequence <= d.reread_until
-            from inbox_subjects as s where s.durable = d.id and inbox_matches(s.subject, encode(inbox_has_passed.subject, 'escape'))) is true;
+            from inbox_subjects as s where s.durable = d.id and inbox_matches(s.subject, encode(inbox_should_skip.subject, 'escape'))) is true;
     end $$;
 
     -- Holds
@@ -655,7 +661,7 @@ begin
     -- Claims messages of a durable consumer, and records their place. Each array has an element for each message, in the stream's order.
     -- An order key is null for the default, and empty for none. It returns a row for each message, with one of these results:
     --
-    --     handled   handle the event in this transaction
+    --     handled   the event is new, and counts as handled after the commit: the caller must handle it in this transaction
     --     repeat    do nothing
     --     follower  call inbox_save_letter in this transaction, without an error
     create or replace function inbox_claim_messages(consumer_name text, durable_id uuid, instance text, newest_delivery bigint,
@@ -678,7 +684,7 @@ begin
             version := inbox_text(parsed.version);
             stored := inbox_time(unix_nanoseconds[i]);
             result := null;
-            if inbox_may_have_passed(d, sequences[i], stored) and inbox_has_passed(d, sequences[i], stored, subjects[i]) then
+            if inbox_may_skip(d, sequences[i], stored) and inbox_should_skip(d, sequences[i], stored, subjects[i]) then
                 result := 'repeat';
             elsif parsed.is_replay then
                 -- A replay is another attempt at a dead letter, unless that one is held.
@@ -698,7 +704,7 @@ begin
                 key := inbox_order_key(headers[i], order_keys[i]);
                 if (key = any (held_keys) or source || chr(10) || event_id = any (held_rows)
                     or inbox_lock_holder(consumer_name, d.stream, key, source, event_id) is not null)
-                    -- A plain repeat is not saved, so it must hold nothing.
+                    -- A repeat is no follower. For a sweep's message, only inbox_save_letter can tell whether it is one.
                     and (parsed.swept_at is not null or not inbox_has_key(consumer_name, source, event_id, version))
                 then
                     result := 'follower';
@@ -794,7 +800,7 @@ begin
         is_new boolean := true;
     begin
         insert into inbox_places values (d.id, message_sequence, message_delivery, stored);
-        if inbox_may_have_passed(d, message_sequence, stored) and inbox_has_passed(d, message_sequence, stored, message_subject) then
+        if inbox_may_skip(d, message_sequence, stored) and inbox_should_skip(d, message_sequence, stored, message_subject) then
             return false;
         end if;
         begin
@@ -809,7 +815,7 @@ begin
             -- Every encoding accepts escaped text. An error can quote the very value that Postgres has rejected.
             insert into dead_letters (consumer, source, event_id, version, subject, header, payload, error, stream, stored_at, order_key, is_follower, retry)
             values (consumer_name, key_source, key_id, key_version, encode(message_subject, 'escape'), inbox_json(coalesce(headers, '')),
-                coalesce(message_payload, ''), coalesce(encode(cause, 'escape'), 'not tried yet: it is handled once nothing holds it'),
+                coalesce(message_payload, ''), coalesce(encode(cause, 'escape'), 'not tried yet: an earlier dead letter holds it, or no process has its subject'),
                 d.stream, stored, key, cause is null,
                 cause is null and inbox_lock_holder(consumer_name, d.stream, key, key_source, key_id) is null
                     and inbox_is_wanted(consumer_name, d.stream, encode(message_subject, 'escape')));
@@ -858,7 +864,7 @@ begin
     $$;
 
     -- Locks the oldest dead letter that a process with these filters may retry, and returns its id. It returns null if there is none.
-    -- It returns 0 if it has done other work, and must be called again in a new transaction.
+    -- It returns 0 if it has only reset the column retry of rows that are held or unwanted. Then commit, and call it again.
     create or replace function inbox_lock_retry(consumer_name text, durable_id uuid, instance text, filters text[]) returns bigint
     language plpgsql set search_path from current as $$
     declare
@@ -875,12 +881,12 @@ begin
         if not found then
             update dead_letters set retry = false, error = case
                 when stream is null and has_other_streams then 'its stream is unknown: set the column stream, and retry it'
-                else 'no process wants its subject' end
+                else 'not retried: no process has its subject. Start one, and retry it again' end
             where id = any (array(select id from dead_letters
                 where consumer = consumer_name and retry and coalesce(stream, d.stream) = d.stream
                     and (not inbox_is_wanted(consumer, stream, subject) or stream is null and has_other_streams and not exists (
                         select from inbox_durables as reader join inbox_subjects as s on s.durable = reader.id
-                        where reader.consumer = consumer_name and reader.state = 'linked' and s.dropped_at is null and s.subject <> '>'
+                        where reader.consumer = consumer_name and reader.state = 'linked' and s.skipped_from is null and s.subject <> '>'
                             and inbox_matches(s.subject, dead_letters.subject)))
                 limit 1000 for update skip locked));
             return case when found then 0 end;
@@ -944,7 +950,7 @@ begin
         update inbox_durables set first_start = previous.first_start, retention = previous.retention,
             pruned_until = case when consumer = previous.consumer then previous.pruned_until end
         where id = planned_id;
-        insert into inbox_subjects select planned_id, subject, first_sequence, dropped_at, pruned_sequence from inbox_subjects where durable = previous.id
+        insert into inbox_subjects select planned_id, subject, first_sequence, skipped_from, pruned_sequence from inbox_subjects where durable = previous.id
         on conflict do nothing;
     $$;
 
@@ -960,7 +966,7 @@ begin
         if not has_gone_back then
             perform inbox_inherit(planned.id, previous);
             -- The stream may be a new one, whose sequences mean something else.
-            update inbox_subjects as s set first_sequence = 0, dropped_at = case when dropped_at is not null then least(dropped_at, d.sequence + 1) end
+            update inbox_subjects as s set first_sequence = 0, skipped_from = case when skipped_from is not null then least(skipped_from, d.sequence + 1) end
             from inbox_durables as d where s.durable = d.id and d.id = planned.id;
         end if;
         update inbox_durables set state = 'linked', created = info ->> 'created', replaces = null, config = null, stop_reason = null,
@@ -1055,7 +1061,8 @@ begin
             end
     $$;
 
-    -- Reports whether the filters are a list of an operator's that has all wanted subjects. Such a list stays, and handlers get all of it.
+    -- Reports whether somebody has set several filters by hand, and all wanted subjects are among them. Such a list stays, and handlers get
+    -- the events of all its filters.
     create or replace function inbox_is_operators_list(config jsonb, wanted text[]) returns boolean
     language sql immutable set search_path from current as $$
         select cardinality(filters) > 1 and not exists (select from unnest(wanted) as subject where subject <> all (filters))
@@ -1066,7 +1073,7 @@ begin
     -- Returns why NATS couldn't filter for these subjects at once, or null.
     create or replace function inbox_find_conflict(own text[], wanted text[]) returns text language sql immutable set search_path from current as $$
         select 'the subjects ' || one || ' and ' || other || ' overlap, and neither covers the other: change one, or use a subject that covers both'
-            || case when other <> all (own) then '. To replace the second, first stop the processes that have it' else '' end
+            || case when other <> all (own) then '. Other processes have ' || other || ': to replace that subject, stop them first' else '' end
         from unnest(own) as one, unnest(wanted) as other where inbox_conflicts(one, other) limit 1
     $$;
 
@@ -1089,9 +1096,9 @@ begin
 
     -- Returns the first sequence that a subject has missed while it was dropped, if one of the filters brings it back. Otherwise null.
     create or replace function inbox_find_missed(durable_id uuid, filters text[]) returns bigint language sql stable set search_path from current as $$
-        select min(dropped.dropped_at) from inbox_subjects as dropped, unnest(filters) as filter
+        select min(dropped.skipped_from) from inbox_subjects as dropped, unnest(filters) as filter
         where dropped.durable = durable_id and inbox_overlaps(dropped.subject, filter)
-            and not inbox_any_covers(array(select subject from inbox_subjects where durable = durable_id and dropped_at is null), filter)
+            and not inbox_any_covers(array(select subject from inbox_subjects where durable = durable_id and skipped_from is null), filter)
     $$;
 
     -- Makes inbox_subjects agree with the filters, and reports whether that has changed anything. A new subject begins at first_new.
@@ -1103,11 +1110,11 @@ begin
         insert into inbox_subjects (durable, subject, first_sequence) select d.id, filter, first_new from unnest(filters) as filter
         where not exists (select from inbox_subjects where (durable, subject) = (d.id, filter));
         has_changed := found;
-        update inbox_subjects set dropped_at = case when dropped_at is null then (inbox_place(d.id)).sequence + 1 end
-        where durable = d.id and inbox_any_covers(filters, subject) = (dropped_at is not null);
+        update inbox_subjects set skipped_from = case when skipped_from is null then (inbox_place(d.id)).sequence + 1 end
+        where durable = d.id and inbox_any_covers(filters, subject) = (skipped_from is not null);
         has_changed := has_changed or found;
         if has_changed then
-            -- Other dead letters may hold their keys now, so let inbox_lock_retry judge the first follower of each key and subject.
+            -- A change of the filters can release followers. Ask for a retry of each order key's first one that the filters have.
             update dead_letters set retry = true where id = any (array(
                 select min(id) from dead_letters where (consumer, stream) = (d.consumer, d.stream) and is_follower
                 group by coalesce(order_key, int8send(id)), inbox_is_wanted(consumer, stream, subject) having bool_and(inbox_is_wanted(consumer, stream, subject))));
@@ -1129,10 +1136,10 @@ begin
         if exists (select from unnest(inbox_announced(d.id)) as filter where inbox_matches(filter, escaped)) then
             return 'wanted';
         end if;
-        if (select bool_and(dropped_at is not null) from inbox_subjects where durable = d.id and inbox_matches(subject, escaped)) is not true then
+        if (select bool_and(skipped_from is not null) from inbox_subjects where durable = d.id and inbox_matches(subject, escaped)) is not true then
             return 'undecided';
         end if;
-        update inbox_subjects set dropped_at = message_sequence where durable = d.id and inbox_matches(subject, escaped) and dropped_at > message_sequence;
+        update inbox_subjects set skipped_from = message_sequence where durable = d.id and inbox_matches(subject, escaped) and skipped_from > message_sequence;
         if d.retention = 'limits' then
             insert into inbox_places values (d.id, 0, message_delivery);
         else -- the ack may delete the message
@@ -1154,7 +1161,7 @@ begin
     --     missing      the durable consumer was deleted while this process ran
     --     fail         end the process with "reason"
     --
-    -- A step can have a "notice" to log, and a "remedy" to add if its request fails.
+    -- A step can have a "notice" to log, and a "remedy" to add if NATS denies its request.
 
     -- NATS can't compare and swap a config, so changes take turns.
     create or replace function inbox_lock_key(stream_name text, durable_name text) returns bigint language sql immutable as $$
@@ -1215,8 +1222,9 @@ begin
             config := inbox_set_filters(jsonb_build_object('durable_name', request -> 'durable') || inbox_choose_start(request),
                 inbox_widest(inbox_texts(request -> 'subjects')));
             if (inbox_find_previous(request)).id is not null then
-                notice := 'the durable consumer was missing, and is created again where the first one began. '
-                    || 'If the stream has interest retention, it has lost the events since the deletion: replay them';
+                notice := 'the durable consumer was missing, and is created again. It begins at '
+                    || coalesce(config ->> 'opt_start_time', 'message ' || (config ->> 'opt_start_seq'), 'the oldest message')
+                    || '. If the stream has interest retention, it has lost the events since the deletion: send them with "outbox-relay replay --from TIME"';
             end if;
         end if;
         config := inbox_set_metadata(inbox_set_metadata(inbox_set_limits(config, request), 'inbox.id', planned.id::text), 'inbox.instance', inbox_instance());
@@ -1234,11 +1242,11 @@ begin
         if request -> 'stream_info' is null then
             return inbox_step('read_stream');
         elsif policy is null then
-            return inbox_step('stop', 'can''t read the stream again, since its info can''t be read: ' || (request #>> '{stream_info, error}')
+            return inbox_step('stop', 'can''t go back in the stream, since NATS has denied a request: ' || (request #>> '{stream_info, error}')
                 || '. Allow the NATS user $JS.API.STREAM.INFO and $JS.API.CONSUMER.DELETE, as in deploy/nats/consumer.conf');
         elsif policy <> 'limits' then
-            return inbox_step('stop', 'can''t read the stream again, since acks delete its messages. Run "' || inbox_statement('inbox_continue', request)
-                || '", and then ' || inbox_advise_replay(place.stored_at));
+            return inbox_step('stop', 'can''t go back in the stream: with work queue or interest retention, acknowledged messages are deleted. Run "'
+                || inbox_statement('inbox_continue', request) || '", and then ' || inbox_advise_replay(place.stored_at));
         end if;
         if d.id is null then
             start := inbox_choose_start(request);
@@ -1260,7 +1268,7 @@ begin
     begin
         if planned.replaces = coalesce(nats_id, request #>> '{info, created}') then
             return jsonb_build_object('step', 'request', 'api', 'CONSUMER.DELETE.' || planned.stream || '.' || planned.name,
-                'remedy', 'if the NATS user may not delete its durable consumer, run "nats consumer rm '
+                'remedy', 'the NATS user may not delete its durable consumer: run "nats consumer rm '
                     || inbox_shell_word(planned.stream) || ' ' || inbox_shell_word(planned.name) || ' --force" as one who may, and the library creates it again');
         end if;
         -- NATS was restored, or another account has a durable consumer with the same names.
@@ -1276,9 +1284,9 @@ begin
         elsif planned.decision = 'read again' then
             return inbox_plan_rereading(null, request);
         end if;
-        reason := 'the durable consumer belongs to another database, or this one was restored or has new tables. '
-            || 'If another service uses it, give this one another name. Otherwise run "' || inbox_statement('inbox_read_again', request)
-            || '" to handle the events that this database lacks, or "' || inbox_statement('inbox_continue', request) || '" to go on without them';
+        reason := 'the durable consumer belongs to another database, or this database was restored, or the inbox''s tables were recreated. '
+            || 'If another service uses that durable consumer, give this service another name. Otherwise run "' || inbox_statement('inbox_read_again', request)
+            || '" to handle the events that this database lacks, or "' || inbox_statement('inbox_continue', request) || '" to skip them';
         update inbox_durables set stop_reason = reason where id = planned.id and stop_reason is distinct from reason;
         return inbox_step('stop', reason);
     end $$;
@@ -1303,16 +1311,16 @@ begin
             return null;
         end if;
         place := inbox_place(d.id);
-        update inbox_durables set stop_reason = 'this database lacks the effects of acknowledged events, among the messages ' || place.sequence + 1
-            || ' to ' || (info #>> '{ack_floor, stream_seq}') || ': it was restored, has failed over, or is a copy. Unless it is a copy, run "'
-            || inbox_statement('inbox_read_again', request) || '" to handle them, or "' || inbox_statement('inbox_continue', request)
-            || '" to go on without them. If the outbox was restored, too, first see docs/restoring.md'
+        update inbox_durables set stop_reason = 'this database lacks the effects of acknowledged events, among the stream''s messages ' || place.sequence + 1
+            || ' to ' || (info #>> '{ack_floor, stream_seq}') || '. If it is a copy of the real database, stop this service. After a restore or a failover, run "'
+            || inbox_statement('inbox_read_again', request) || '" to handle those events, or "' || inbox_statement('inbox_continue', request)
+            || '" to skip them. If the outbox was restored, too, first see docs/restoring.md'
         where id = d.id;
         return inbox_step('again');
     end $$;
 
-    -- Goes back if the new filters bring a subject whose events the durable consumer has skipped. It returns null if an update will do.
-    create or replace function inbox_plan_return(d inbox_durables, request jsonb, filters text[]) returns jsonb
+    -- Plans to read the stream again if the new filters bring a subject whose events the durable consumer has skipped. It returns null if an update will do.
+    create or replace function inbox_plan_returning_subject(d inbox_durables, request jsonb, filters text[]) returns jsonb
     language plpgsql set search_path from current as $$
     declare
         info constant jsonb := request -> 'info';
@@ -1331,7 +1339,8 @@ begin
             return null;
         elsif policy is null or policy = 'interest' then
             -- Add the subject all the same, so that the stream keeps its new events.
-            update inbox_durables set stop_reason = 'a subject is back, and its events from message ' || missed_from || ' on were skipped. ' || case
+            update inbox_durables set stop_reason = 'a subject is back in the filters ' || array_to_string(filters, ' ')
+                || ', and its events from message ' || missed_from || ' on were skipped while it was out. ' || case
                     when policy is null then 'The stream''s info can''t be read: ' || (request #>> '{stream_info, error}')
                     else 'The stream has interest retention, so it no longer has them' end
                 || '. Run "' || inbox_statement('inbox_continue', request) || '", and then ' || inbox_advise_replay(null)
@@ -1343,7 +1352,8 @@ begin
         end if;
         perform inbox_record_filters(d, filters, coalesce(case when not is_unused then missed_from end, 0));
         perform inbox_go_back(d, request, filters, start);
-        return inbox_step('again') || jsonb_build_object('notice', 'reading the stream again, for the skipped events of a subject that is new or back'
+        return inbox_step('again') || jsonb_build_object('notice', 'reading the stream again, with a new durable consumer: the filters '
+            || array_to_string(filters, ' ') || ' have a subject whose events were skipped'
             || case when policy = 'limits' and (request #> '{stream_info, state, first_seq}')::bigint > missed_from
                 then '. The stream no longer has them all, so also ' || inbox_advise_replay(null) else '' end);
     end $$;
@@ -1360,12 +1370,12 @@ begin
         has_changed boolean;
     begin
         -- Somebody else may have taken a subject out of the filters.
-        update inbox_subjects set dropped_at = (inbox_place(d.id)).sequence + 1
-        where durable = d.id and dropped_at is null and not inbox_any_covers(old_filters, subject);
+        update inbox_subjects set skipped_from = (inbox_place(d.id)).sequence + 1
+        where durable = d.id and skipped_from is null and not inbox_any_covers(old_filters, subject);
         if found then
             return inbox_step('again');
         end if;
-        step := inbox_plan_return(d, request, filters);
+        step := inbox_plan_returning_subject(d, request, filters);
         if step is not null then
             return step;
         end if;
@@ -1379,7 +1389,8 @@ begin
         end if;
         has_changed := inbox_record_filters(d, filters, case when old_filters = filters then 0 else (info #> '{delivered, stream_seq}')::bigint + 1 end);
 
-        -- An ack from before a failover can still be on its way. So keep comparing until no ack is due, or a process has proven its order.
+        -- An ack from before a failover can still be on its way. While the metadata names the old instance, each check
+        -- looks for lost commits. So change it only once no ack is pending, or an event was handled since Postgres started.
         if config #> '{metadata, inbox.instance}' is null or (info -> 'num_ack_pending')::int = 0
             or (inbox_place(d.id)).placed_at > pg_postmaster_start_time()
         then
@@ -1388,7 +1399,7 @@ begin
         if config <> info -> 'config' then
             return inbox_request_config(request, 'update', config) || case when filters = old_filters then '{}' else jsonb_build_object(
                 'notice', 'changing the durable consumer''s filters from ' || array_to_string(old_filters, ' ') || ' to ' || array_to_string(filters, ' ')
-                    || '. A new subject''s events count from now on') end;
+                    || '. Of a new subject, only messages after ' || (info #>> '{delivered, stream_seq}') || ' are handled') end;
         end if;
         return case when has_changed then inbox_step('again') end;
     end $$;
@@ -1411,7 +1422,7 @@ begin
         elsif info is null then
             return inbox_plan_creation(request);
         elsif info #>> '{config, deliver_subject}' is not null or (info #> '{config, headers_only}')::boolean then
-            return inbox_step('fail', 'the durable consumer pushes its messages, or leaves out their payloads: give this one another name');
+            return inbox_step('fail', 'the existing durable consumer with this name is a push consumer, or gets only headers: set the option for the durable consumer''s name to an unused one');
         elsif not (request -> 'is_start')::boolean and (coalesce((info #> '{config, max_ack_pending}')::int, 0) < 1 or (info #> '{config, max_deliver}')::int > 0) then
             return inbox_step('fail', 'its max_ack_pending or max_deliver was changed: restart this service, which resets them');
         end if;
@@ -1470,7 +1481,7 @@ begin
     -- Pruning
 
     -- Deletes up to max_rows of the oldest keys, and returns their number. Call it until it returns 0, each time in a new transaction.
-    -- The keys of an id that has a dead letter stay. The messages of deleted keys remain repeats for the libraries: see inbox_has_passed.
+    -- The keys of an id that has a dead letter stay. The messages of deleted keys remain repeats for the libraries: see inbox_should_skip.
     create or replace function inbox_prune(older_than interval, max_rows int default 10000) returns int
     language plpgsql strict set search_path from current as $$
     declare
@@ -1501,7 +1512,7 @@ begin
             deleted := deleted + pruned.keys;
             reached := greatest(reached, pruned.handled_at);
             update inbox_durables set pruned_until = greatest(pruned_until, pruned.stored_at) where consumer = pruned.consumer;
-            update inbox_subjects as s set pruned_sequence = greatest(s.pruned_sequence, least(place.sequence, s.dropped_at - 1))
+            update inbox_subjects as s set pruned_sequence = greatest(s.pruned_sequence, least(place.sequence, s.skipped_from - 1))
             from inbox_durables as d, inbox_place(d.id) as place where s.durable = d.id and d.consumer = pruned.consumer;
         end loop;
 
@@ -1515,6 +1526,7 @@ begin
     execute 'create or replace function inbox_version() returns int language sql stable as ' || quote_literal('select ' || this_version);
 end definitions;
 
+    -- Revoke the default grants of roles that no consumer uses.
     -- Default privileges can give every new table to the roles of an HTTP API, such as Supabase's anon. No login role inherits those.
     -- Login roles that have the owner's privileges anyway don't count. Only the owner can take the grants back.
     for api_grant in

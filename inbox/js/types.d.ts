@@ -35,7 +35,7 @@ export interface Outcome {
    * - repeat: the inbox had the event already, so the handler wasn't called.
    * - failed: the attempt was rolled back, and the event will be tried again.
    * - dead_letter: the event is in the table dead_letters. It was just saved there, or its retry has failed.
-   * - follower: a dead letter holds the event's key. The event was saved behind it, and the handler wasn't called.
+   * - follower: a dead letter has the event's order key. The event was saved to wait for it, and the handler wasn't called.
    */
   result: 'handled' | 'repeat' | 'failed' | 'dead_letter' | 'follower'
   /** The event without its payload. If Postgres didn't get to record it, id is only the header ce-id. */
@@ -76,7 +76,7 @@ export interface Inbox<T> {
   /** Takes the place of subject, for several. If two overlap, one must cover the other. */
   subjects?: string[]
   /**
-   * Returns the order key of an event. A dead letter holds the later events with its key, and an empty key holds nothing. The result
+   * Returns the order key of an event. Later events with the key of a dead letter wait for it, unless that key is empty. The result
    * must depend only on the event, whose id is only the header ce-id here. Defaults to the event's source, aggregate type and aggregate id.
    */
   key?: (event: Event<T>) => string
@@ -129,8 +129,8 @@ export interface Inbox<T> {
  * If the handler throws, the event is tried again, and later events wait. It becomes a dead letter if the error is Malformed, or if
  * Postgres reports invalid data, a violated constraint or an exceeded limit five times in a row.
  *
- * consume logs an outage of Postgres or NATS, and waits for its end. If the database lacks the effects of acknowledged events, as after
- * a restore, it logs two statements, and waits until an operator has run one.
+ * consume logs an outage of Postgres or NATS, and waits for its end. If the database has lost the commits of acknowledged events, as
+ * after a restore, consume handles no event until an operator has run one of two SQL statements. The log has both.
  *
  * It rejects if NATS doesn't answer at the start, or if waiting won't help: the stream or the durable consumer is missing, somebody has
  * changed that consumer's limits, the inbox's SQL is missing or too old, or the connection to NATS is closed. Fix the cause, and then

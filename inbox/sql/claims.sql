@@ -58,7 +58,7 @@ end $$;
 -- Claims messages of a durable consumer, and records their place. Each array has an element for each message, in the stream's order.
 -- An order key is null for the default, and empty for none. It returns a row for each message, with one of these results:
 --
---     handled   handle the event in this transaction
+--     handled   the event is new, and counts as handled after the commit: the caller must handle it in this transaction
 --     repeat    do nothing
 --     follower  call inbox_save_letter in this transaction, without an error
 create or replace function inbox_claim_messages(consumer_name text, durable_id uuid, instance text, newest_delivery bigint,
@@ -81,7 +81,7 @@ begin
         version := inbox_text(parsed.version);
         stored := inbox_time(unix_nanoseconds[i]);
         result := null;
-        if inbox_may_have_passed(d, sequences[i], stored) and inbox_has_passed(d, sequences[i], stored, subjects[i]) then
+        if inbox_may_skip(d, sequences[i], stored) and inbox_should_skip(d, sequences[i], stored, subjects[i]) then
             result := 'repeat';
         elsif parsed.is_replay then
             -- A replay is another attempt at a dead letter, unless that one is held.
@@ -101,7 +101,7 @@ begin
             key := inbox_order_key(headers[i], order_keys[i]);
             if (key = any (held_keys) or source || chr(10) || event_id = any (held_rows)
                 or inbox_lock_holder(consumer_name, d.stream, key, source, event_id) is not null)
-                -- A plain repeat is not saved, so it must hold nothing.
+                -- A repeat is no follower. For a sweep's message, only inbox_save_letter can tell whether it is one.
                 and (parsed.swept_at is not null or not inbox_has_key(consumer_name, source, event_id, version))
             then
                 result := 'follower';

@@ -74,7 +74,7 @@ declare
     is_new boolean := true;
 begin
     insert into inbox_places values (d.id, message_sequence, message_delivery, stored);
-    if inbox_may_have_passed(d, message_sequence, stored) and inbox_has_passed(d, message_sequence, stored, message_subject) then
+    if inbox_may_skip(d, message_sequence, stored) and inbox_should_skip(d, message_sequence, stored, message_subject) then
         return false;
     end if;
     begin
@@ -89,7 +89,7 @@ begin
         -- Every encoding accepts escaped text. An error can quote the very value that Postgres has rejected.
         insert into dead_letters (consumer, source, event_id, version, subject, header, payload, error, stream, stored_at, order_key, is_follower, retry)
         values (consumer_name, key_source, key_id, key_version, encode(message_subject, 'escape'), inbox_json(coalesce(headers, '')),
-            coalesce(message_payload, ''), coalesce(encode(cause, 'escape'), 'not tried yet: it is handled once nothing holds it'),
+            coalesce(message_payload, ''), coalesce(encode(cause, 'escape'), 'not tried yet: an earlier dead letter holds it, or no process has its subject'),
             d.stream, stored, key, cause is null,
             cause is null and inbox_lock_holder(consumer_name, d.stream, key, key_source, key_id) is null
                 and inbox_is_wanted(consumer_name, d.stream, encode(message_subject, 'escape')));

@@ -33,7 +33,7 @@ create or replace function inbox_inherit(planned_id uuid, previous inbox_durable
     update inbox_durables set first_start = previous.first_start, retention = previous.retention,
         pruned_until = case when consumer = previous.consumer then previous.pruned_until end
     where id = planned_id;
-    insert into inbox_subjects select planned_id, subject, first_sequence, dropped_at, pruned_sequence from inbox_subjects where durable = previous.id
+    insert into inbox_subjects select planned_id, subject, first_sequence, skipped_from, pruned_sequence from inbox_subjects where durable = previous.id
     on conflict do nothing;
 $$;
 
@@ -49,7 +49,7 @@ begin
     if not has_gone_back then
         perform inbox_inherit(planned.id, previous);
         -- The stream may be a new one, whose sequences mean something else.
-        update inbox_subjects as s set first_sequence = 0, dropped_at = case when dropped_at is not null then least(dropped_at, d.sequence + 1) end
+        update inbox_subjects as s set first_sequence = 0, skipped_from = case when skipped_from is not null then least(skipped_from, d.sequence + 1) end
         from inbox_durables as d where s.durable = d.id and d.id = planned.id;
     end if;
     update inbox_durables set state = 'linked', created = info ->> 'created', replaces = null, config = null, stop_reason = null,

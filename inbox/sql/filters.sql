@@ -26,7 +26,8 @@ create or replace function inbox_set_filters(config jsonb, filters text[]) retur
         end
 $$;
 
--- Reports whether the filters are a list of an operator's that has all wanted subjects. Such a list stays, and handlers get all of it.
+-- Reports whether somebody has set several filters by hand, and all wanted subjects are among them. Such a list stays, and handlers get
+-- the events of all its filters.
 create or replace function inbox_is_operators_list(config jsonb, wanted text[]) returns boolean
 language sql immutable set search_path from current as $$
     select cardinality(filters) > 1 and not exists (select from unnest(wanted) as subject where subject <> all (filters))
@@ -37,7 +38,7 @@ $$;
 -- Returns why NATS couldn't filter for these subjects at once, or null.
 create or replace function inbox_find_conflict(own text[], wanted text[]) returns text language sql immutable set search_path from current as $$
     select 'the subjects ' || one || ' and ' || other || ' overlap, and neither covers the other: change one, or use a subject that covers both'
-        || case when other <> all (own) then '. To replace the second, first stop the processes that have it' else '' end
+        || case when other <> all (own) then '. Other processes have ' || other || ': to replace that subject, stop them first' else '' end
     from unnest(own) as one, unnest(wanted) as other where inbox_conflicts(one, other) limit 1
 $$;
 
@@ -60,9 +61,9 @@ end $$;
 
 -- Returns the first sequence that a subject has missed while it was dropped, if one of the filters brings it back. Otherwise null.
 create or replace function inbox_find_missed(durable_id uuid, filters text[]) returns bigint language sql stable set search_path from current as $$
-    select min(dropped.dropped_at) from inbox_subjects as dropped, unnest(filters) as filter
+    select min(dropped.skipped_from) from inbox_subjects as dropped, unnest(filters) as filter
     where dropped.durable = durable_id and inbox_overlaps(dropped.subject, filter)
-        and not inbox_any_covers(array(select subject from inbox_subjects where durable = durable_id and dropped_at is null), filter)
+        and not inbox_any_covers(array(select subject from inbox_subjects where durable = durable_id and skipped_from is null), filter)
 $$;
 
 -- Makes inbox_subjects agree with the filters, and reports whether that has changed anything. A new subject begins at first_new.
@@ -74,11 +75,11 @@ begin
     insert into inbox_subjects (durable, subject, first_sequence) select d.id, filter, first_new from unnest(filters) as filter
     where not exists (select from inbox_subjects where (durable, subject) = (d.id, filter));
     has_changed := found;
-    update inbox_subjects set dropped_at = case when dropped_at is null then (inbox_place(d.id)).sequence + 1 end
-    where durable = d.id and inbox_any_covers(filters, subject) = (dropped_at is not null);
+    update inbox_subjects set skipped_from = case when skipped_from is null then (inbox_place(d.id)).sequence + 1 end
+    where durable = d.id and inbox_any_covers(filters, subject) = (skipped_from is not null);
     has_changed := has_changed or found;
     if has_changed then
-        -- Other dead letters may hold their keys now, so let inbox_lock_retry judge the first follower of each key and subject.
+        -- A change of the filters can release followers. Ask for a retry of each order key's first one that the filters have.
         update dead_letters set retry = true where id = any (array(
             select min(id) from dead_letters where (consumer, stream) = (d.consumer, d.stream) and is_follower
             group by coalesce(order_key, int8send(id)), inbox_is_wanted(consumer, stream, subject) having bool_and(inbox_is_wanted(consumer, stream, subject))));
@@ -100,10 +101,10 @@ begin
     if exists (select from unnest(inbox_announced(d.id)) as filter where inbox_matches(filter, escaped)) then
         return 'wanted';
     end if;
-    if (select bool_and(dropped_at is not null) from inbox_subjects where durable = d.id and inbox_matches(subject, escaped)) is not true then
+    if (select bool_and(skipped_from is not null) from inbox_subjects where durable = d.id and inbox_matches(subject, escaped)) is not true then
         return 'undecided';
     end if;
-    update inbox_subjects set dropped_at = message_sequence where durable = d.id and inbox_matches(subject, escaped) and dropped_at > message_sequence;
+    update inbox_subjects set skipped_from = message_sequence where durable = d.id and inbox_matches(subject, escaped) and skipped_from > message_sequence;
     if d.retention = 'limits' then
         insert into inbox_places values (d.id, 0, message_delivery);
     else -- the ack may delete the message

@@ -33,7 +33,8 @@ begin
     if not exists (select from pg_namespace where nspname = target_schema) then
         execute 'create schema ' || quote_ident(target_schema);
     end if;
-    -- The functions keep this path, so the path of their caller doesn't matter. A few that only other functions call, for each event, save that cost.
+    -- The functions keep this path, so the path of their caller doesn't matter. That takes time at each call, so internal functions that
+    -- run for every event rely on their caller's path.
     perform set_config('search_path', quote_ident(target_schema) || ', pg_temp', true);
 
 <<definitions>>
@@ -95,6 +96,7 @@ begin
     execute 'create or replace function inbox_version() returns int language sql stable as ' || quote_literal('select ' || this_version);
 end definitions;
 
+    -- Revoke the default grants of roles that no consumer uses.
     -- Default privileges can give every new table to the roles of an HTTP API, such as Supabase's anon. No login role inherits those.
     -- Login roles that have the owner's privileges anyway don't count. Only the owner can take the grants back.
     for api_grant in

@@ -67,8 +67,8 @@ end $$;
 
 -- Reports whether NATS has acks that this database has no record of.
 --
--- The floor's sequence also passes messages that the filter has skipped, and its delivery number also passes redeliveries. So both must be
--- beyond the place. The metadata names the instance that was last found complete, and that one needs no comparison.
+-- The ack floor's sequence also advances over messages that the filter has skipped, and its delivery number over redeliveries. So both must
+-- be beyond the place. The metadata names the last instance of the database that had every commit, and that one needs no comparison.
 create or replace function inbox_lacks_effects(d inbox_durables, info jsonb) returns boolean
 language plpgsql stable set search_path from current as $$
 declare
@@ -83,17 +83,17 @@ begin
         and not exists (select from inbox where handled_at > place.placed_at - interval '1 minute' and consumer = d.consumer and stored_at is null);
 end $$;
 
--- Rules out inbox_has_passed for most messages, without a query.
-create or replace function inbox_may_have_passed(d inbox_durables, message_sequence bigint, stored timestamptz) returns boolean language sql immutable as $$
+-- Rules out inbox_should_skip for most messages, without a query.
+create or replace function inbox_may_skip(d inbox_durables, message_sequence bigint, stored timestamptz) returns boolean language sql immutable as $$
     select (stored <= d.pruned_until) is true or message_sequence <= d.reread_until
 $$;
 
--- Reports whether a message needs no claim, although the inbox may lack its key. That applies if the key was pruned. It also applies if
--- the durable consumer has gone back to a time before the message's subject was added.
-create or replace function inbox_has_passed(d inbox_durables, message_sequence bigint, stored timestamptz, subject bytea) returns boolean
+-- Reports whether to skip a message, although the inbox may lack its key. That applies if the key was pruned. It also applies if the
+-- stream is read again, and the message is from before its subject was added.
+create or replace function inbox_should_skip(d inbox_durables, message_sequence bigint, stored timestamptz, subject bytea) returns boolean
 language plpgsql stable set search_path from current as $$
 begin
     return (select bool_or(message_sequence <= s.pruned_sequence) and stored <= d.pruned_until
             or message_sequence < min(s.first_sequence) and message_sequence <= d.reread_until
-        from inbox_subjects as s where s.durable = d.id and inbox_matches(s.subject, encode(inbox_has_passed.subject, 'escape'))) is true;
+        from inbox_subjects as s where s.durable = d.id and inbox_matches(s.subject, encode(inbox_should_skip.subject, 'escape'))) is true;
 end $$;

@@ -11,7 +11,7 @@
 --     missing      the durable consumer was deleted while this process ran
 --     fail         end the process with "reason"
 --
--- A step can have a "notice" to log, and a "remedy" to add if its request fails.
+-- A step can have a "notice" to log, and a "remedy" to add if NATS denies its request.
 
 -- NATS can't compare and swap a config, so changes take turns.
 create or replace function inbox_lock_key(stream_name text, durable_name text) returns bigint language sql immutable as $$
@@ -72,8 +72,9 @@ begin
         config := inbox_set_filters(jsonb_build_object('durable_name', request -> 'durable') || inbox_choose_start(request),
             inbox_widest(inbox_texts(request -> 'subjects')));
         if (inbox_find_previous(request)).id is not null then
-            notice := 'the durable consumer was missing, and is created again where the first one began. '
-                || 'If the stream has interest retention, it has lost the events since the deletion: replay them';
+            notice := 'the durable consumer was missing, and is created again. It begins at '
+                || coalesce(config ->> 'opt_start_time', 'message ' || (config ->> 'opt_start_seq'), 'the oldest message')
+                || '. If the stream has interest retention, it has lost the events since the deletion: send them with "outbox-relay replay --from TIME"';
         end if;
     end if;
     config := inbox_set_metadata(inbox_set_metadata(inbox_set_limits(config, request), 'inbox.id', planned.id::text), 'inbox.instance', inbox_instance());
@@ -91,11 +92,11 @@ begin
     if request -> 'stream_info' is null then
         return inbox_step('read_stream');
     elsif policy is null then
-        return inbox_step('stop', 'can''t read the stream again, since its info can''t be read: ' || (request #>> '{stream_info, error}')
+        return inbox_step('stop', 'can''t go back in the stream, since NATS has denied a request: ' || (request #>> '{stream_info, error}')
             || '. Allow the NATS user $JS.API.STREAM.INFO and $JS.API.CONSUMER.DELETE, as in deploy/nats/consumer.conf');
     elsif policy <> 'limits' then
-        return inbox_step('stop', 'can''t read the stream again, since acks delete its messages. Run "' || inbox_statement('inbox_continue', request)
-            || '", and then ' || inbox_advise_replay(place.stored_at));
+        return inbox_step('stop', 'can''t go back in the stream: with work queue or interest retention, acknowledged messages are deleted. Run "'
+            || inbox_statement('inbox_continue', request) || '", and then ' || inbox_advise_replay(place.stored_at));
     end if;
     if d.id is null then
         start := inbox_choose_start(request);
@@ -117,7 +118,7 @@ declare
 begin
     if planned.replaces = coalesce(nats_id, request #>> '{info, created}') then
         return jsonb_build_object('step', 'request', 'api', 'CONSUMER.DELETE.' || planned.stream || '.' || planned.name,
-            'remedy', 'if the NATS user may not delete its durable consumer, run "nats consumer rm '
+            'remedy', 'the NATS user may not delete its durable consumer: run "nats consumer rm '
                 || inbox_shell_word(planned.stream) || ' ' || inbox_shell_word(planned.name) || ' --force" as one who may, and the library creates it again');
     end if;
     -- NATS was restored, or another account has a durable consumer with the same names.
@@ -133,9 +134,9 @@ begin
     elsif planned.decision = 'read again' then
         return inbox_plan_rereading(null, request);
     end if;
-    reason := 'the durable consumer belongs to another database, or this one was restored or has new tables. '
-        || 'If another service uses it, give this one another name. Otherwise run "' || inbox_statement('inbox_read_again', request)
-        || '" to handle the events that this database lacks, or "' || inbox_statement('inbox_continue', request) || '" to go on without them';
+    reason := 'the durable consumer belongs to another database, or this database was restored, or the inbox''s tables were recreated. '
+        || 'If another service uses that durable consumer, give this service another name. Otherwise run "' || inbox_statement('inbox_read_again', request)
+        || '" to handle the events that this database lacks, or "' || inbox_statement('inbox_continue', request) || '" to skip them';
     update inbox_durables set stop_reason = reason where id = planned.id and stop_reason is distinct from reason;
     return inbox_step('stop', reason);
 end $$;
@@ -160,16 +161,16 @@ begin
         return null;
     end if;
     place := inbox_place(d.id);
-    update inbox_durables set stop_reason = 'this database lacks the effects of acknowledged events, among the messages ' || place.sequence + 1
-        || ' to ' || (info #>> '{ack_floor, stream_seq}') || ': it was restored, has failed over, or is a copy. Unless it is a copy, run "'
-        || inbox_statement('inbox_read_again', request) || '" to handle them, or "' || inbox_statement('inbox_continue', request)
-        || '" to go on without them. If the outbox was restored, too, first see docs/restoring.md'
+    update inbox_durables set stop_reason = 'this database lacks the effects of acknowledged events, among the stream''s messages ' || place.sequence + 1
+        || ' to ' || (info #>> '{ack_floor, stream_seq}') || '. If it is a copy of the real database, stop this service. After a restore or a failover, run "'
+        || inbox_statement('inbox_read_again', request) || '" to handle those events, or "' || inbox_statement('inbox_continue', request)
+        || '" to skip them. If the outbox was restored, too, first see docs/restoring.md'
     where id = d.id;
     return inbox_step('again');
 end $$;
 
--- Goes back if the new filters bring a subject whose events the durable consumer has skipped. It returns null if an update will do.
-create or replace function inbox_plan_return(d inbox_durables, request jsonb, filters text[]) returns jsonb
+-- Plans to read the stream again if the new filters bring a subject whose events the durable consumer has skipped. It returns null if an update will do.
+create or replace function inbox_plan_returning_subject(d inbox_durables, request jsonb, filters text[]) returns jsonb
 language plpgsql set search_path from current as $$
 declare
     info constant jsonb := request -> 'info';
@@ -188,7 +189,8 @@ begin
         return null;
     elsif policy is null or policy = 'interest' then
         -- Add the subject all the same, so that the stream keeps its new events.
-        update inbox_durables set stop_reason = 'a subject is back, and its events from message ' || missed_from || ' on were skipped. ' || case
+        update inbox_durables set stop_reason = 'a subject is back in the filters ' || array_to_string(filters, ' ')
+            || ', and its events from message ' || missed_from || ' on were skipped while it was out. ' || case
                 when policy is null then 'The stream''s info can''t be read: ' || (request #>> '{stream_info, error}')
                 else 'The stream has interest retention, so it no longer has them' end
             || '. Run "' || inbox_statement('inbox_continue', request) || '", and then ' || inbox_advise_replay(null)
@@ -200,7 +202,8 @@ begin
     end if;
     perform inbox_record_filters(d, filters, coalesce(case when not is_unused then missed_from end, 0));
     perform inbox_go_back(d, request, filters, start);
-    return inbox_step('again') || jsonb_build_object('notice', 'reading the stream again, for the skipped events of a subject that is new or back'
+    return inbox_step('again') || jsonb_build_object('notice', 'reading the stream again, with a new durable consumer: the filters '
+        || array_to_string(filters, ' ') || ' have a subject whose events were skipped'
         || case when policy = 'limits' and (request #> '{stream_info, state, first_seq}')::bigint > missed_from
             then '. The stream no longer has them all, so also ' || inbox_advise_replay(null) else '' end);
 end $$;
@@ -217,12 +220,12 @@ declare
     has_changed boolean;
 begin
     -- Somebody else may have taken a subject out of the filters.
-    update inbox_subjects set dropped_at = (inbox_place(d.id)).sequence + 1
-    where durable = d.id and dropped_at is null and not inbox_any_covers(old_filters, subject);
+    update inbox_subjects set skipped_from = (inbox_place(d.id)).sequence + 1
+    where durable = d.id and skipped_from is null and not inbox_any_covers(old_filters, subject);
     if found then
         return inbox_step('again');
     end if;
-    step := inbox_plan_return(d, request, filters);
+    step := inbox_plan_returning_subject(d, request, filters);
     if step is not null then
         return step;
     end if;
@@ -236,7 +239,8 @@ begin
     end if;
     has_changed := inbox_record_filters(d, filters, case when old_filters = filters then 0 else (info #> '{delivered, stream_seq}')::bigint + 1 end);
 
-    -- An ack from before a failover can still be on its way. So keep comparing until no ack is due, or a process has proven its order.
+    -- An ack from before a failover can still be on its way. While the metadata names the old instance, each check
+    -- looks for lost commits. So change it only once no ack is pending, or an event was handled since Postgres started.
     if config #> '{metadata, inbox.instance}' is null or (info -> 'num_ack_pending')::int = 0
         or (inbox_place(d.id)).placed_at > pg_postmaster_start_time()
     then
@@ -245,7 +249,7 @@ begin
     if config <> info -> 'config' then
         return inbox_request_config(request, 'update', config) || case when filters = old_filters then '{}' else jsonb_build_object(
             'notice', 'changing the durable consumer''s filters from ' || array_to_string(old_filters, ' ') || ' to ' || array_to_string(filters, ' ')
-                || '. A new subject''s events count from now on') end;
+                || '. Of a new subject, only messages after ' || (info #>> '{delivered, stream_seq}') || ' are handled') end;
     end if;
     return case when has_changed then inbox_step('again') end;
 end $$;
@@ -268,7 +272,7 @@ begin
     elsif info is null then
         return inbox_plan_creation(request);
     elsif info #>> '{config, deliver_subject}' is not null or (info #> '{config, headers_only}')::boolean then
-        return inbox_step('fail', 'the durable consumer pushes its messages, or leaves out their payloads: give this one another name');
+        return inbox_step('fail', 'the existing durable consumer with this name is a push consumer, or gets only headers: set the option for the durable consumer''s name to an unused one');
     elsif not (request -> 'is_start')::boolean and (coalesce((info #> '{config, max_ack_pending}')::int, 0) < 1 or (info #> '{config, max_deliver}')::int > 0) then
         return inbox_step('fail', 'its max_ack_pending or max_deliver was changed: restart this service, which resets them');
     end if;

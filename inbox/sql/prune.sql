@@ -1,7 +1,7 @@
 -- Pruning
 
 -- Deletes up to max_rows of the oldest keys, and returns their number. Call it until it returns 0, each time in a new transaction.
--- The keys of an id that has a dead letter stay. The messages of deleted keys remain repeats for the libraries: see inbox_has_passed.
+-- The keys of an id that has a dead letter stay. The messages of deleted keys remain repeats for the libraries: see inbox_should_skip.
 create or replace function inbox_prune(older_than interval, max_rows int default 10000) returns int
 language plpgsql strict set search_path from current as $$
 declare
@@ -32,7 +32,7 @@ begin
         deleted := deleted + pruned.keys;
         reached := greatest(reached, pruned.handled_at);
         update inbox_durables set pruned_until = greatest(pruned_until, pruned.stored_at) where consumer = pruned.consumer;
-        update inbox_subjects as s set pruned_sequence = greatest(s.pruned_sequence, least(place.sequence, s.dropped_at - 1))
+        update inbox_subjects as s set pruned_sequence = greatest(s.pruned_sequence, least(place.sequence, s.skipped_from - 1))
         from inbox_durables as d, inbox_place(d.id) as place where s.durable = d.id and d.consumer = pruned.consumer;
     end loop;
 

@@ -34,7 +34,7 @@ create or replace function inbox_retry_failed(letter bigint, cause bytea) return
 $$;
 
 -- Locks the oldest dead letter that a process with these filters may retry, and returns its id. It returns null if there is none.
--- It returns 0 if it has done other work, and must be called again in a new transaction.
+-- It returns 0 if it has only reset the column retry of rows that are held or unwanted. Then commit, and call it again.
 create or replace function inbox_lock_retry(consumer_name text, durable_id uuid, instance text, filters text[]) returns bigint
 language plpgsql set search_path from current as $$
 declare
@@ -51,12 +51,12 @@ begin
     if not found then
         update dead_letters set retry = false, error = case
             when stream is null and has_other_streams then 'its stream is unknown: set the column stream, and retry it'
-            else 'no process wants its subject' end
+            else 'not retried: no process has its subject. Start one, and retry it again' end
         where id = any (array(select id from dead_letters
             where consumer = consumer_name and retry and coalesce(stream, d.stream) = d.stream
                 and (not inbox_is_wanted(consumer, stream, subject) or stream is null and has_other_streams and not exists (
                     select from inbox_durables as reader join inbox_subjects as s on s.durable = reader.id
-                    where reader.consumer = consumer_name and reader.state = 'linked' and s.dropped_at is null and s.subject <> '>'
+                    where reader.consumer = consumer_name and reader.state = 'linked' and s.skipped_from is null and s.subject <> '>'
                         and inbox_matches(s.subject, dead_letters.subject)))
             limit 1000 for update skip locked));
         return case when found then 0 end;

@@ -65,5 +65,5 @@ language plpgsql stable set search_path from current as $$
 begin
     return exists (select from inbox_durables as d join inbox_subjects as s on s.durable = d.id
         where d.consumer = consumer_name and d.stream = coalesce(stream_name, d.stream) and d.state <> 'replaced'
-            and s.dropped_at is null and inbox_matches(s.subject, escaped_subject));
+            and s.skipped_from is null and inbox_matches(s.subject, escaped_subject));
 end $$;

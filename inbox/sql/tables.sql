@@ -1,4 +1,6 @@
--- Tables. Check the catalog first, since "if not exists" would lock a table that needs no change.
+-- Tables. To claim an event is to write its key to the table inbox, in the transaction of its effect: of the handler's writes.
+--
+-- Check the catalog first, since "if not exists" would lock a table that needs no change.
 
 if to_regclass('inbox') is null then
     -- Each event that a consumer has handled, or has saved as a dead letter.
@@ -28,7 +30,8 @@ if to_regclass('inbox_handled_at') is null then
 end if;
 
 if to_regclass('dead_letters') is null then
-    -- Events that can't be handled. To try one again, set its column retry to true.
+    -- Events that have failed, and untried ones that wait for those (is_follower). To try one again, set its column retry to true.
+    -- Deleting a row gives up its event.
     create table dead_letters (
         id        bigint generated always as identity primary key,
         consumer  text not null,
@@ -81,16 +84,18 @@ if to_regclass('inbox_durables') is null then
         first_start  jsonb, -- the deliver policy of the first durable consumer with this name
         retention    text, -- the stream's, as of the last time that a subject was dropped
 
-        -- To go back, the durable consumer with the id in "replaces" is deleted, and created again with this config.
+        -- To read the stream again, the library deletes the durable consumer, and creates it with this config. "replaces" has the old one's
+        -- id, or its creation time if it has no id.
         replaces     text,
         config       jsonb,
         reread_until bigint not null default 0, -- the last sequence that the replaced one had delivered
 
-        -- The place as of the last check. inbox_places has the newer ones.
+        -- The place is the newest message whose handling was committed here. These columns have it as of the last call of inbox_plan,
+        -- and inbox_places has the newer ones.
         sequence     bigint not null default 0,
         delivery     bigint not null default 0,
         stored_at    timestamptz,
-        placed_at    timestamptz,
+        placed_at    timestamptz, -- when the place was recorded
         pruned_until timestamptz, -- the newest stored_at of a pruned key
 
         -- No event is handled while there is a stop_reason. An operator ends that with a decision.
@@ -105,8 +110,8 @@ if to_regclass('inbox_subjects') is null then
     create table inbox_subjects (
         durable         uuid not null,
         subject         text not null,
-        first_sequence  bigint not null default 0, -- the subject was added after earlier messages had passed
-        dropped_at      bigint, -- the first sequence that may be unhandled, if the filter no longer has the subject
+        first_sequence  bigint not null default 0, -- the first sequence to handle, if the subject was added later
+        skipped_from    bigint, -- null while the filter has the subject. Otherwise the first sequence that may be unhandled
         pruned_sequence bigint not null default 0,
         primary key (durable, subject)
     );

@@ -76,7 +76,7 @@ function describe(action) {
     case 'ack-removed': return `ack-removed ${action.first} to ${action.last}`
     case 'save': return `save ${action.message.sequence}`
     case 'postpone': return `postpone ${action.delayMillis}`
-    case 'explain': return `explain ${action.cause}`
+    case 'explain': return `explain ${action.cause} ${action.subject ?? ''}`.trim()
     default: return [action.type, ...'messages' in action ? action.messages.map(({ sequence }) => sequence) : []].join(' ')
   }
 }

@@ -72,7 +72,7 @@ type Offer struct {
 	Messages []Message
 }
 
-// Retry makes one attempt at the next dead letter that is due. Report Retried.
+// Retry makes one attempt at the next dead letter whose column retry is true. Report Retried.
 type Retry struct{ action }
 
 // Ack acknowledges messages.
@@ -96,7 +96,7 @@ type Extend struct {
 	Messages []Message
 }
 
-// GiveBack has messages delivered again.
+// GiveBack naks messages, so that NATS delivers them again.
 type GiveBack struct {
 	action
 	Messages []Message
@@ -115,6 +115,8 @@ type Postpone struct {
 type Explain struct {
 	action
 	Cause Cause
+	// Subject is that of the oldest message, if the cause is UnwantedSubject.
+	Subject string
 }
 
 // GiveUp ends the process with the error of the last check.

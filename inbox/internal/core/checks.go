@@ -12,20 +12,21 @@ const (
 	outagePause = time.Second
 	// dropDelay is how long a process must itself see that nobody wants a filter, before it removes that filter.
 	dropDelay = 30 * time.Second
-	// maxDoubts is how many checks in a row must fail before the process ends. A server of a cluster can lag behind the others.
+	// maxDoubts is how often checks must find something missing, or at the start get no answer from NATS, before the process ends.
+	// A server of a cluster can lag behind the others.
 	maxDoubts = 3
 )
 
 // View is the result of a check that has succeeded.
 type View struct {
 	State State
-	// Link changes with the database's instance and with the durable consumer. A proof of order holds for one link.
+	// Link identifies the database's instance and the durable consumer. If it changes, the proof of order must begin again.
 	Link string
 	// Subjects are the filters whose messages this process handles.
 	Subjects []string
 	// Unwanted are the durable consumer's filters that no running process wants in full.
 	Unwanted []string
-	// HasRetries is true if a dead letter may be due.
+	// HasRetries is true if a dead letter's column retry is true.
 	HasRetries bool
 	// MaxPull is the most messages that one pull may ask for.
 	MaxPull int
@@ -81,7 +82,7 @@ func (p *Process) decideCheck() {
 	p.emit(check)
 }
 
-// mayDropFilters reports whether the process holds every unacknowledged message, and has handled its own ones up to the first other.
+// mayDropFilters reports whether the process holds every unacknowledged message, and the oldest one isn't for its handler.
 func (p *Process) mayDropFilters() bool {
 	return p.phase == pulling && p.turn.held.isProven() && (len(p.turn.held.sorted) == 0 || !p.isOwn(p.turn.held.sorted[0]))
 }

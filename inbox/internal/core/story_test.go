@@ -253,7 +253,7 @@ func describe(action Action) string {
 	case Postpone:
 		return fmt.Sprint("postpone ", action.Delay.Milliseconds())
 	case Explain:
-		return "explain " + string(action.Cause)
+		return strings.TrimSpace("explain " + string(action.Cause) + " " + action.Subject)
 	}
 	return map[Action]string{Inspect{}: "inspect", EndPull{}: "end-pull", Retry{}: "retry", Split{}: "split", GiveUp{}: "give-up"}[action]
 }

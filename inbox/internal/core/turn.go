@@ -8,7 +8,7 @@ import (
 const (
 	// pullExpiry is how long a pull waits at the server. NATS answers when it expires, so silence means a fault.
 	pullExpiry = 2 * time.Second
-	// firstPatience is how long NATS may be silent. Each silence in a row doubles it, and halves the pulls, so a slow link gets through.
+	// firstPatience is how long NATS may be silent. Each silence in a row doubles it, and halves the size of a pull, for slow networks.
 	firstPatience = 4 * time.Second
 	maxSilences   = 5
 	// extendInterval is how often a turn keeps its messages from being delivered again.
@@ -121,7 +121,7 @@ func (p *Process) endAtGap() {
 	p.endTurn(gapPause)
 }
 
-// decideGiveBack keeps the held messages from being delivered again, until the turn is over.
+// decideGiveBack naks the held messages once the turn is over. Until then, it keeps NATS from delivering them again.
 func (p *Process) decideGiveBack() {
 	t := p.turn
 	if t == nil {

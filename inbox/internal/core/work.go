@@ -103,7 +103,7 @@ func (p *Process) decideWork() {
 		return
 	}
 	held := p.turn.held.sorted
-	// No event passes one of another subject.
+	// To keep the order, a batch ends before the first message that is for another process.
 	own := 0
 	for own < min(len(held), p.work.batchSize) && p.isOwn(held[own]) {
 		own++
@@ -198,14 +198,14 @@ func (p *Process) Offered(dropped int, verdict Verdict) {
 		p.emit(Explain{Cause: OthersSubject})
 		p.yieldTurn(yieldPause)
 	} else if verdict == Undecided && p.phase == pulling {
-		p.emit(Explain{Cause: UnwantedSubject})
+		p.emit(Explain{Cause: UnwantedSubject, Subject: messages[0].Subject})
 		p.turn.offerAt = p.now + offerInterval
 	} else {
 		p.endTurn(outagePause)
 	}
 }
 
-// Retried reports whether more dead letters may be due.
+// Retried reports whether more dead letters may await a retry.
 func (p *Process) Retried(hasMore bool) {
 	p.endWork()
 	p.work.hasRetries = hasMore

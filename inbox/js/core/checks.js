@@ -7,7 +7,8 @@ const { matchesAny } = require('./subjects.js')
 const checkIntervalMillis = 5_000
 // How long a process must itself see that nobody wants a filter, before it removes that filter.
 const dropDelayMillis = 30_000
-// How many checks in a row must fail before the process ends. A server of a cluster can lag behind the others.
+// How often checks must find something missing, or at the start get no answer from NATS, before the process ends.
+// A server of a cluster can lag behind the others.
 const maxDoubts = 3
 
 // Checks is the state of the periodic check.
@@ -43,7 +44,7 @@ class Checks {
     this.#isRunning = true
     this.hasReconnected = false
     this.nextAt = core.now + checkIntervalMillis
-    // A filter may be dropped if the process holds every unacknowledged message, and has handled its own ones up to the first other.
+    // A filter may be dropped if the process holds every unacknowledged message, and the oldest one isn't for its handler.
     const held = core.turns.listProven()
     const mayDrop = held !== undefined && (held.length === 0 || !this.isOwn(held[0]))
     core.emit({ type: 'check', isStart: !this.#view, drop: mayDrop ? this.#listExpiredFilters() : [], held: mayDrop ? held.length : 0 })

@@ -5,7 +5,7 @@ const { gapPause, leasePollInterval, outagePause } = require('./pauses.js')
 
 // How long a pull waits at the server. NATS answers when it expires, so silence means a fault.
 const pullExpiryMillis = 2_000
-// How long NATS may be silent. Each silence in a row doubles it, and halves the pulls, so a slow link gets through.
+// How long NATS may be silent. Each silence in a row doubles it, and halves the size of a pull, for slow networks.
 const firstPatienceMillis = 4_000
 const maxSilences = 5
 // How often a turn keeps its messages from being delivered again.

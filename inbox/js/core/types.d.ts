@@ -31,13 +31,13 @@ export interface State {
 /** The result of a check that has succeeded. */
 export interface View {
   state: State
-  /** Changes with the database's instance and with the durable consumer. A proof of order holds for one link. */
+  /** Identifies the database's instance and the durable consumer. If it changes, the proof of order must begin again. */
   link: string
   /** The filters whose messages this process handles. */
   subjects: string[]
   /** The durable consumer's filters that no running process wants in full. */
   unwanted: string[]
-  /** True if a dead letter may be due. */
+  /** True if a dead letter's column retry is true. */
   hasRetries: boolean
   /** The most messages that one pull may ask for. */
   maxPull: number
@@ -62,5 +62,5 @@ export type Action =
   | { type: 'ack-removed', first: number, last: number }
   | { type: 'save', message: Message }
   | { type: 'postpone', delayMillis: number }
-  | { type: 'explain', cause: Cause }
+  | { type: 'explain', cause: Cause, subject?: string }
   | { type: 'inspect' | 'end-pull' | 'retry' | 'split' | 'give-up' }

@@ -72,7 +72,7 @@ class Work {
     }
     const held = turns.listProven()
     if (!held?.length) return
-    // No event passes one of another subject.
+    // To keep the order, a batch ends before the first message that is for another process.
     let own = 0
     while (own < Math.min(held.length, this.#batchSize) && checks.isOwn(held[own])) own++
     if (own > 0) {
@@ -167,14 +167,14 @@ class Work {
       core.emit({ type: 'explain', cause: 'others-subject' })
       core.turns.yield(yieldPause)
     } else if (verdict === 'undecided' && core.turns.phase === 'pulling') {
-      core.emit({ type: 'explain', cause: 'unwanted-subject' })
+      core.emit({ type: 'explain', cause: 'unwanted-subject', subject: messages[0].subject })
       core.turns.current.offerAt = core.now + offerIntervalMillis
     } else {
       core.turns.end(outagePause)
     }
   }
 
-  /** @param {boolean} hasMore says whether more dead letters may be due */
+  /** @param {boolean} hasMore says whether more dead letters may await a retry */
   retried(hasMore) {
     this.#end()
     this.hasRetries = hasMore

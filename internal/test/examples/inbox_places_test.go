@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/test/testenv"
@@ -95,6 +96,30 @@ func checkWorkQueueIsNotReadAgain(l *inboxLab) {
 	l.runPrintedStatement(p, "inbox_continue")
 	l.sendPlaced("1")
 	l.requireHandled("1")
+}
+
+func TestInboxPrintsTheCommandIfItMayNotGoBack(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
+		l := newInboxLab(setupWithoutOutbox(t), programs, 1)
+		denied := &server.Permissions{Publish: &server.SubjectPermission{Deny: []string{"$JS.API.CONSUMER.DELETE.>"}}}
+		l.nats.RestartWith(func(o *server.Options) {
+			o.Users = []*server.User{{Username: "test"}, {Username: "consumer", Password: "secret", Permissions: denied}}
+			o.NoAuthUser = "test"
+		})
+		testenv.Eventually(l, "the stream", func() bool {
+			_, err := l.js.Stream(l.Context(), "EVENTS")
+			return err == nil
+		})
+		natsURL := "NATS_URL=" + strings.Replace(l.nats.URL(), "//", "//consumer:secret@", 1)
+		l.sendPlaced("1")
+		l.stop(l.startRecorder(natsURL, "SUBJECTS=events.order.plcaed"))
+		l.launchRecorder(natsURL).WaitLog("nats consumer rm EVENTS recorder --force")
+		l.requireHandled("")
+		l.must(l.js.DeleteConsumer(l.Context(), "EVENTS", "recorder"))
+		l.requireHandled("1")
+	})
 }
 
 func checkSecondDatabase(l *inboxLab) {

@@ -18,7 +18,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// The clients' own pulls take the first for a word from the server, and fail at the second. nats.go can't send these as they are.
+// The clients' own pulls mistake the first for a status from the server, and fail at the second. nats.go can't send these as they are.
 func checkOddHeaders(l *inboxLab) {
 	for i, m := range [][2]string{
 		{"ce-id: status\r\nStatus: 404", ""},
@@ -216,7 +216,9 @@ func TestInboxNamesTheSettingForPgBouncer(t *testing.T) {
 	first := l.launchRecorder(pooled)
 	second := l.launchRecorder(pooled)
 	l.sendPlaced("1")
-	testenv.Eventually(l, "the advice", func() bool { return strings.Contains(first.Logs()+second.Logs(), "default_query_exec_mode=cache_describe") })
+	testenv.Eventually(l, "the advice", func() bool {
+		return strings.Contains(first.Logs()+second.Logs(), "default_query_exec_mode=cache_describe")
+	})
 }
 
 func addParameter(l *inboxLab, address, name, value string) string {

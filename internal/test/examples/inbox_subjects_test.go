@@ -100,10 +100,10 @@ func checkDroppedSubject(l *inboxLab, natsURL string, retention jetstream.Retent
 	// The window has room for c2, p2 and c3. The dead letter of the dropped subject no longer holds its key.
 	l.sendByType("c2 p2 c3 c4 p3")
 	narrow := l.startRecorder(natsURL)
-	narrow.WaitLog("no process wants the next event's subject")
+	narrow.WaitLog("no running process has the next one's subject")
 	l.requireHandled("p1 c1 p0 p2 p3")
 	l.exec(`update dead_letters set retry = true where event_id = 'c0'`)
-	l.awaitCount(1, `select count(*) from dead_letters where error = 'no process wants its subject' and not retry`)
+	l.awaitCount(1, `select count(*) from dead_letters where error = 'not retried: no process has its subject. Start one, and retry it again' and not retry`)
 	l.stop(narrow)
 
 	// A subject that is added meanwhile begins where it was added, although the durable consumer goes back.

@@ -177,7 +177,9 @@ func (p *production) restartServers() {
 	p.recordRecovery()
 
 	// The spare notices the restart only at its next look at the slot. Until then, it shows its old state.
-	countReturns := func() int { return strings.Count(p.relays["a"].Logs()+p.relays["b"].Logs(), "no longer retrying: another relay holds the slot") }
+	countReturns := func() int {
+		return strings.Count(p.relays["a"].Logs()+p.relays["b"].Logs(), "no longer retrying: another relay holds the slot")
+	}
 	returns := countReturns()
 	must(p, p.cluster.Stop(p.Context(), pgserver.Fast))
 	p.awaitProblem("blocks_all", "session_failed")
