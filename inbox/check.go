@@ -31,6 +31,9 @@ var errNotReady = errors.New("the durable consumer needs a change")
 // haltError says why no event may be handled until an operator decides.
 type haltError struct{ error }
 
+// contestError says that a process of another database may be pulling. Its text is empty until that is worth a log record.
+type contestError struct{ error }
+
 // planRequest is the argument of inbox_plan.
 type planRequest struct {
 	Consumer   string          `json:"consumer"`
@@ -135,6 +138,9 @@ func (p *process) followPlan(ctx context.Context, request *planRequest) (step pl
 		if step.Step == "stop" {
 			return step, haltError{errors.New(step.Reason)}
 		}
+		if step.Step == "wait" {
+			return step, contestError{errors.New(step.Reason)}
+		}
 		if step.Notice != "" {
 			p.log.Warn(step.Notice)
 		}
@@ -218,6 +224,7 @@ func (p *process) reportFailedCheck(ctx context.Context, err error) {
 	p.checkErr = err
 	_, isFatal := errors.AsType[fatalError](err)
 	_, isHalt := errors.AsType[haltError](err)
+	_, isContest := errors.AsType[contestError](err)
 	_, isFromNATS := errors.AsType[natsError](err)
 	switch {
 	case ctx.Err() != nil:
@@ -227,6 +234,11 @@ func (p *process) reportFailedCheck(ctx context.Context, err error) {
 		p.fail(cmp.Or(p.api.nc.LastError(), nats.ErrConnectionClosed))
 	case isHalt:
 		p.logRarely(slog.LevelError, "stopped until an operator decides", "error", err)
+		p.core.CheckFailed(core.Halted)
+	case isContest:
+		if err.Error() != "" {
+			p.logRarely(slog.LevelWarn, err.Error())
+		}
 		p.core.CheckFailed(core.Halted)
 	case errors.Is(err, jetstream.ErrConsumerNotFound), errors.Is(err, jetstream.ErrStreamNotFound):
 		p.core.CheckFailed(core.Missing)

@@ -18,6 +18,9 @@ const stepTimeoutMillis = 2 * requestTimeoutMillis + 1000
 // HaltError says why no event may be handled until an operator decides.
 class HaltError extends Error {}
 
+// ContestError says that a process of another database may be pulling. Its message is empty until that is worth a log record.
+class ContestError extends Error {}
+
 /**
  * Planner is the state of one check.
  * @template T
@@ -61,6 +64,7 @@ class Planner {
       if (taken === maxSteps) throw new NatsError("the durable consumer's config doesn't stay as the library writes it: check what else changes it")
       step = await this.#database.runOwnTransaction((tx) => this.#takeLockedStep(tx), { timeoutMillis: stepTimeoutMillis })
       if (step.step === 'stop') throw new HaltError(step.reason)
+      if (step.step === 'wait') throw new ContestError(step.reason)
       if (step.notice && step.step !== 'ready') this.#log.write('warn', step.notice)
     }
     return { ready: step, info: JSON.parse(this.#info) }
@@ -107,5 +111,6 @@ function isDenied(err) {
   return describeError(err).includes('PermissionViolationError')
 }
 
+exports.ContestError = ContestError
 exports.HaltError = HaltError
 exports.Planner = Planner

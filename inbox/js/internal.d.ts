@@ -17,6 +17,7 @@ export interface Info {
 export type Step = { notice?: string } & (
   | Ready
   | { step: 'again' | 'read_stream' | 'missing' }
+  | { step: 'wait', reason?: string }
   | { step: 'stop' | 'fail', reason: string }
   | { step: 'request', api: string, body: string, remedy?: string })
 

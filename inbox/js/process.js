@@ -4,7 +4,7 @@
 /** @import { Settings } from './settings.js' */
 const { randomUUID } = require('node:crypto')
 const { nanosPerMilli, NatsError, noLeader, StreamAPI, toState } = require('./api.js')
-const { HaltError, Planner } = require('./check.js')
+const { ContestError, HaltError, Planner } = require('./check.js')
 const { Core } = require('./core/process.js')
 const { describeError, FatalError } = require('./failure.js')
 const { Handler } = require('./handle.js')
@@ -224,6 +224,9 @@ class Process {
       this.#fail(err)
     } else if (err instanceof HaltError) {
       this.log.writeRarely('error', 'stopped until an operator decides', { error: err.message })
+      checks.failed('halted')
+    } else if (err instanceof ContestError) {
+      if (err.message) this.log.writeRarely('warn', err.message)
       checks.failed('halted')
     } else if (err instanceof NatsError && err.isMissing) {
       checks.failed('missing')

@@ -75,6 +75,8 @@ begin
 
     -- include transactions.sql
 
+    -- include instances.sql
+
     -- include places.sql
 
     -- include holds.sql

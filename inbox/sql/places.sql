@@ -3,13 +3,6 @@
 -- Each ack follows a commit that records how far the durable consumer has come. If NATS has acks beyond that place, the database has
 -- lost their effects.
 
--- Names this copy of the database. A restart, a promotion, a restore and a copy all change the result, so no commit is lost while it stays
--- the same. The path has the ids of the database and of the table's file.
-create or replace function inbox_instance() returns text language plpgsql stable as $$
-begin
-    return extract(epoch from pg_postmaster_start_time()) || ' ' || pg_relation_filepath('inbox_durables');
-end $$;
-
 -- Returns a durable consumer's row, if what inbox_plan has said of it still holds. A pool can reconnect to another instance unseen.
 create or replace function inbox_verify(durable_id uuid, instance text) returns inbox_durables language plpgsql as $$
 declare
@@ -32,14 +25,15 @@ language sql stable set search_path from current as $$
         select sequence, delivery, stored_at, placed_at from inbox_places where durable = durable_id) as places
 $$;
 
--- Makes the ack floor the place, and forgets all other places. info is NATS's state of the durable consumer.
+-- Makes the ack floor the place, forgets all other places, and admits this instance. info is NATS's state of the durable consumer.
 create or replace function inbox_reset_place(durable_id uuid, info jsonb) returns void language sql set search_path from current as $$
     delete from inbox_places where durable = durable_id;
     update inbox_durables set
         -- Before the first delivery, the floor can be 0 even if the durable consumer starts later.
         sequence = (case when (info #> '{delivered, consumer_seq}')::bigint = 0 then info -> 'delivered' else info -> 'ack_floor' end -> 'stream_seq')::bigint,
         delivery = (info #> '{ack_floor, consumer_seq}')::bigint,
-        placed_at = clock_timestamp()
+        placed_at = clock_timestamp(),
+        admitted = inbox_pair_instances(info), contested_since = null, contested_at = null
     where id = durable_id;
 $$;
 

@@ -8,6 +8,7 @@
 --     request      send "body" to "api" of JetStream. Commit only if that succeeds, and ask again
 --     read_stream  ask again, with the stream's info or the error as "stream_info"
 --     stop         commit, log "reason", and handle no event: an operator must decide
+--     wait         commit, log "reason" if there is one, and handle no event until a later check
 --     missing      the durable consumer was deleted while this process ran
 --     fail         end the process with "reason"
 --
@@ -93,7 +94,8 @@ begin
         return inbox_step('read_stream');
     elsif policy is null then
         return inbox_step('stop', 'can''t go back in the stream, since NATS has denied a request: ' || (request #>> '{stream_info, error}')
-            || '. Allow the NATS user $JS.API.STREAM.INFO and $JS.API.CONSUMER.DELETE, as in deploy/nats/consumer.conf');
+            || '. Allow the NATS user $JS.API.STREAM.INFO.' || (request ->> 'stream') || ' and $JS.API.CONSUMER.DELETE.'
+            || (request ->> 'stream') || '.' || (request ->> 'durable') || ', as in deploy/nats/consumer.conf');
     elsif policy <> 'limits' then
         return inbox_step('stop', 'can''t go back in the stream: with work queue or interest retention, acknowledged messages are deleted. Run "'
             || inbox_statement('inbox_continue', request) || '", and then ' || inbox_advise_replay(place.stored_at));
@@ -141,6 +143,19 @@ begin
     return inbox_step('stop', reason);
 end $$;
 
+-- Waits while a process of another instance of the database may be pulling. It returns null if events may be handled.
+create or replace function inbox_plan_admission(d inbox_durables, info jsonb) returns jsonb language plpgsql set search_path from current as $$
+declare
+    contested_for constant interval := inbox_admit(d, info);
+begin
+    if contested_for is null then
+        return null;
+    end if;
+    -- Within that time, the pulls can be those of this database's own processes.
+    return inbox_step('wait', case when contested_for > interval '7 s' then 'another process pulls from the durable consumer, and may use another database. '
+        || 'If this database is a copy, stop this service. Otherwise stop that process, and this one takes over within a minute' end);
+end $$;
+
 -- Stops the durable consumer if the database lacks effects, and follows the operator's decision. It returns null if events may be handled.
 create or replace function inbox_plan_recovery(d inbox_durables, request jsonb) returns jsonb language plpgsql set search_path from current as $$
 declare
@@ -157,8 +172,12 @@ begin
         return inbox_step('again');
     elsif d.stop_reason is not null then
         return inbox_step('stop', d.stop_reason);
-    elsif not inbox_lacks_effects(d, info) then
-        return null;
+    elsif inbox_is_unadmitted(d, info) and starts_with(d.admitted, inbox_instance() || ', ') then
+        -- Another instance has taken over from this one. Since the last check, each may have handled some of the events.
+        delete from inbox_places where durable = d.id;
+    end if;
+    if not inbox_lacks_effects(d, info) then
+        return inbox_plan_admission(d, info);
     end if;
     place := inbox_place(d.id);
     update inbox_durables set stop_reason = 'this database lacks the effects of acknowledged events, among the stream''s messages ' || place.sequence + 1
@@ -247,9 +266,7 @@ begin
         config := inbox_set_metadata(config, 'inbox.instance', inbox_instance());
     end if;
     if config <> info -> 'config' then
-        return inbox_request_config(request, 'update', config) || case when filters = old_filters then '{}' else jsonb_build_object(
-            'notice', 'changing the durable consumer''s filters from ' || array_to_string(old_filters, ' ') || ' to ' || array_to_string(filters, ' ')
-                || '. Of a new subject, only messages after ' || (info #>> '{delivered, stream_seq}') || ' are handled') end;
+        return inbox_request_config(request, 'update', config) || jsonb_strip_nulls(jsonb_build_object('notice', inbox_describe_change(info, filters)));
     end if;
     return case when has_changed then inbox_step('again') end;
 end $$;

@@ -98,6 +98,11 @@ if to_regclass('inbox_durables') is null then
         placed_at    timestamptz, -- when the place was recorded
         pruned_until timestamptz, -- the newest stored_at of a pruned key
 
+        -- See instances.sql. admitted has this database's instance and the one in the metadata, as of the last check that let events pass.
+        admitted        text,
+        contested_since timestamptz,
+        contested_at    timestamptz,
+
         -- No event is handled while there is a stop_reason. An operator ends that with a decision.
         stop_reason  text,
         decision     text check (decision in ('read again', 'continue'))

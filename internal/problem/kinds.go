@@ -283,7 +283,7 @@ var (
 		Remedy: "set OUTBOX_HTTP_ADDR to a free port"})
 	ConsumerStuck = declare(Kind{Name: "consumer_stuck", Effect: Notice,
 		Message: "a consumer makes no progress while messages wait", Ended: "no more consumers without progress",
-		Remedy: "start its service; if that fails at this message, fix it, or have it save the message as a dead letter"})
+		Remedy: "start its service, or read that service's log; if it fails at this message, fix it, or have it save the message as a dead letter"})
 	ConsumerOverrun = declare(Kind{Name: "consumer_overrun", Effect: Notice,
 		Message: "a limit of the stream is removing messages, and a consumer still needs the oldest", Ended: "no consumer is losing messages to a limit any more",
 		Remedy: "start its service, or let it catch up"})

@@ -45,7 +45,7 @@ const (
 	Electing CheckFault = "electing"
 	// Missing means that the stream or the durable consumer doesn't exist.
 	Missing CheckFault = "missing"
-	// Halted means that no event may be handled until an operator decides.
+	// Halted means that the database lets no event be handled at present.
 	Halted CheckFault = "halted"
 )
 

@@ -15,6 +15,8 @@ const (
 	yieldPause = 300 * time.Millisecond
 	// offerInterval is how often a process asks about a message that nobody wants.
 	offerInterval = time.Second
+	// While dead letters and new events both wait, the dead letters get the first retryShare of each second.
+	retryShare = 750 * time.Millisecond
 )
 
 // Failure says how an attempt has failed.
@@ -95,11 +97,13 @@ func (p *Process) decideWork() {
 	if p.work.kind != noWork || p.isStopping {
 		return
 	}
-	if p.work.hasRetries && p.checks.isReady && p.phase != draining {
+	hasEvents := p.phase == pulling && p.turn.held.isProven() && len(p.turn.held.sorted) > 0
+	isTimeForEvents := hasEvents && p.isOwn(p.turn.held.sorted[0]) && p.now%time.Second >= retryShare
+	if p.work.hasRetries && p.checks.isReady && p.phase != draining && !isTimeForEvents {
 		p.beginWork(retrying, nil, Retry{})
 		return
 	}
-	if p.phase != pulling || !p.turn.held.isProven() || len(p.turn.held.sorted) == 0 {
+	if !hasEvents {
 		return
 	}
 	held := p.turn.held.sorted

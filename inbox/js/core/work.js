@@ -9,6 +9,8 @@ const firstDelayMillis = 100
 const maxDelayMillis = 60_000
 // How often a process asks about a message that nobody wants.
 const offerIntervalMillis = 1_000
+// While dead letters and new events both wait, the dead letters get this much at the beginning of each second.
+const retryShareMillis = 750
 
 // FailureStreak counts the consecutive failures of one message that were of the same kind: rejections, or other errors.
 // JetStream's count of deliveries can't be used for that, since an outage raises it, too.
@@ -66,12 +68,13 @@ class Work {
     const core = this.#core
     const { checks, turns } = core
     if (this.isRunning || core.isStopping) return
-    if (this.hasRetries && checks.isReady && turns.phase !== 'draining') {
+    const held = turns.listProven() ?? []
+    const isTimeForEvents = held.length > 0 && checks.isOwn(held[0]) && core.now % 1000 >= retryShareMillis
+    if (this.hasRetries && checks.isReady && turns.phase !== 'draining' && !isTimeForEvents) {
       this.#begin([], { type: 'retry' })
       return
     }
-    const held = turns.listProven()
-    if (!held?.length) return
+    if (held.length === 0) return
     // To keep the order, a batch ends before the first message that is for another process.
     let own = 0
     while (own < Math.min(held.length, this.#batchSize) && checks.isOwn(held[own])) own++

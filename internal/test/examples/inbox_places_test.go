@@ -139,6 +139,49 @@ func checkSecondDatabase(l *inboxLab) {
 	first.WaitLog("belongs to another database")
 }
 
+// copyDatabase returns a lab with a copy of the database, and the same NATS server.
+func (l *inboxLab) copyDatabase() *inboxLab {
+	cluster := testenv.Postgres(l)
+	other := &inboxLab{shop: setupWithoutOutbox(l), inboxPrograms: l.inboxPrograms, batch: l.batch}
+	other.restoreDatabase(cluster, l.dumpDatabase(cluster))
+	return other
+}
+
+func checkCopyOfAnIdleDatabase(l *inboxLab) {
+	original := l.startRecorder()
+	l.sendPlaced("1")
+	l.awaitIdle("recorder")
+	other := l.copyDatabase()
+	p := other.launchRecorder("NATS_URL=" + l.nats.URL())
+	p.WaitLog("If this database is a copy")
+	l.sendPlaced("2 3 4")
+	l.requireHandled("1 2 3 4")
+	p.WaitLog(stopMessage)
+	other.requireHandled("1")
+	if strings.Contains(original.Logs(), "copy") {
+		l.Error("the original has a false alarm")
+	}
+}
+
+// The copy starts while the original is frozen. The inserted place is that of a newer event, which the original can get before its
+// next check.
+func checkCopyThatHasTakenEvents(l *inboxLab) {
+	original := l.startRecorder()
+	l.sendPlaced("1")
+	l.awaitIdle("recorder")
+	other := l.copyDatabase()
+	original.Freeze()
+	p := other.startRecorder("NATS_URL=" + l.nats.URL())
+	l.sendPlaced("2 3")
+	other.requireHandled("1 2 3")
+	l.awaitIdle("recorder")
+	l.stop(p)
+	l.exec(`insert into inbox_places select id, 4, 4 from inbox_durables`)
+	original.Thaw()
+	l.runPrintedStatement(original, "inbox_read_again")
+	l.requireHandled("1 2 3")
+}
+
 func checkPrunedKeys(l *inboxLab) {
 	p := l.startRecorder()
 	l.sendPlaced("1 2")
@@ -281,7 +324,7 @@ func TestInboxAfterFailoverOfItsDatabase(t *testing.T) {
 		proxy.Redirect(fmt.Sprint("127.0.0.1:", standby.Port()))
 		l.must(primary.Stop(t.Context(), pgserver.Immediate))
 		l.sendNumbered(301, 400, 0)
-		p.WaitLog("among the messages 201 to 300")
+		p.WaitLog("messages 201 to 300")
 		l.require(200, `select count(*) from effects`)
 		l.runPrintedStatement(p, "inbox_read_again")
 		l.requireNumberedEffects(400)

@@ -54,6 +54,8 @@ var singleInboxCases = map[string]func(*inboxLab){
 	"overlapping subjects":        checkOverlappingSubjects,
 	"second database":             checkSecondDatabase,
 	"work queue isn't read again": checkWorkQueueIsNotReadAgain,
+	"copy of an idle database":    checkCopyOfAnIdleDatabase,
+	"copy that has taken events":  checkCopyThatHasTakenEvents,
 	"pruned keys":                 checkPrunedKeys,
 	"missing durable consumer":    checkMissingDurableConsumer,
 	"writes after a rollback":     checkWritesAfterRollback,
@@ -122,8 +124,10 @@ func TestInboxStoriesInJavaScript(t *testing.T) {
 
 // inboxPrograms has the command lines of programs that use the library of one language.
 type inboxPrograms struct {
-	email    []string
-	recorder []string
+	// installer installs the inbox's SQL. Without one, the test runs the file.
+	installer string
+	email     []string
+	recorder  []string
 	// buildReleasedEmail returns the program email of version 1.1.0, which has its own copy of the inbox.
 	buildReleasedEmail func(testing.TB) []string
 	// buildReleasedRecorder returns the recorder with the library of the last release.
@@ -137,6 +141,7 @@ const lastCopiedInbox = "462289d5"
 
 func buildInboxInGo(t *testing.T) inboxPrograms {
 	return inboxPrograms{email: []string{build(t, "orders"), "email"}, recorder: []string{build(t, "testdata/recorder")},
+		installer: build(t, "testdata/installer"),
 		buildReleasedEmail: func(tb testing.TB) []string {
 			return []string{testenv.ReleasedExampleBinary(tb, lastCopiedInbox, "orders"), "email"}
 		},
@@ -178,7 +183,11 @@ type inboxLab struct {
 
 func newInboxLab(s *shop, programs inboxPrograms, batch int) *inboxLab {
 	s.createStream(jetstream.LimitsPolicy)
-	s.installInbox()
+	if programs.installer == "" {
+		s.installInbox()
+	} else if out, err := exec.CommandContext(s.Context(), programs.installer, s.url).CombinedOutput(); err != nil {
+		s.Fatalf("%v\n%s", err, out)
+	}
 	s.exec(s.readExample("orders/tables.sql"))
 	s.exec(`alter table mails add number bigserial;
 		create table effects (payload jsonb, number bigserial, process text default current_setting('application_name'))`)

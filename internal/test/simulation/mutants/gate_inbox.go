@@ -15,7 +15,7 @@ var brokenInbox = []guardedFault{
 		guard{"internal/test/examples", "TestInboxInGo"},
 	},
 	{
-		fault{"inbox: a restore goes unnoticed", "inbox/inbox.sql", "elsif not inbox_lacks_effects(d, info) then", "elsif true then"},
+		fault{"inbox: a restore goes unnoticed", "inbox/inbox.sql", "if not inbox_lacks_effects(d, info) then", "if true then"},
 		guard{"internal/test/examples", "TestInboxInGo"},
 	},
 }
