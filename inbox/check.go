@@ -26,7 +26,7 @@ const (
 )
 
 // errNotReady rolls back the attempt without the lock.
-var errNotReady = errors.New("the durable consumer needs a change")
+var errNotReady = errors.New("not ready")
 
 // haltError says why no event may be handled until an operator decides.
 type haltError struct{ error }
