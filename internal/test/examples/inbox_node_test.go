@@ -20,7 +20,7 @@ func TestInboxInTypeScriptDecodesAndRefusesLateQueries(t *testing.T) {
 	// No header may be in the text of a statement.
 	l.exec(`alter table inbox add check (current_query() not like '%secret%' and current_query() not like '%' || encode('secret', 'hex') || '%')`)
 	l.send(nats.Header{"ce-id": {"1"}, "ce-subject": {"secret"}, "ce-type": {"late query"}}, "no JSON")
-	l.startRecorder("DECODE_TEXT=1").WaitLog("after its attempt")
+	l.startRecorder("DECODE_TEXT=1").WaitLog("after it had returned")
 	l.require(1, `select count(*) from effects`)
 	l.require(1, `select count(*) from effects where payload = '{"text": "no JSON"}'`)
 }
