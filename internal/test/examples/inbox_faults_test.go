@@ -247,8 +247,17 @@ func (f *faultTrial) awaitJetStream() {
 	}
 }
 
+// start acts as a supervisor for the last release's recorder, which ends if it starts during an election.
 func (f *faultTrial) start(r *replica, program []string) {
 	f.launch(r, program)
+	if slices.Equal(program, f.released) {
+		testenv.Eventually(f, "the last release's start", func() bool {
+			if !r.process.Running() {
+				f.launch(r, program)
+			}
+			return strings.Contains(r.process.Logs(), "consuming")
+		})
+	}
 	r.process.WaitLog("consuming")
 }
 
