@@ -62,9 +62,8 @@ end $$;
 -- Says what new filters mean for the events, or returns null if the durable consumer has them already.
 create or replace function inbox_describe_change(info jsonb, filters text[]) returns text language sql stable set search_path from current as $$
     select 'changing the durable consumer''s filters from ' || array_to_string(old_filters, ' ') || ' to ' || array_to_string(filters, ' ')
-        || case when exists (select from unnest(old_filters) as filter where not inbox_any_covers(filters, filter))
-            then '. Events that no longer match are skipped' else '' end
-        || case when exists (select from unnest(filters) as filter where not inbox_any_covers(old_filters, filter))
+        || case when inbox_uncovered(old_filters, filters) <> '{}' then '. Events that no longer match are skipped' else '' end
+        || case when inbox_uncovered(filters, old_filters) <> '{}'
             then '. Of a new subject, only messages after ' || (info #>> '{delivered, stream_seq}') || ' are handled' else '' end
     from inbox_get_filters(info -> 'config') as old_filters where old_filters <> filters
 $$;

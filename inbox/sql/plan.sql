@@ -196,7 +196,7 @@ declare
     missed_from constant bigint := inbox_find_missed(d.id, filters);
     -- Its first subject may have been a typo.
     is_unused constant boolean := (inbox_place(d.id)).delivery = 0 and (info #> '{ack_floor, consumer_seq}')::bigint = 0
-        and exists (select from unnest(filters) as filter where not inbox_any_covers(inbox_get_filters(info -> 'config'), filter));
+        and inbox_uncovered(filters, inbox_get_filters(info -> 'config')) <> '{}';
     policy constant text := request #>> '{stream_info, config, retention}';
     start jsonb := inbox_start(info);
 begin
@@ -248,9 +248,7 @@ begin
     if step is not null then
         return step;
     end if;
-    if config #> '{metadata, inbox.id}' = info #> '{config, metadata, inbox.id}'
-        and exists (select from unnest(old_filters) as filter where not inbox_any_covers(filters, filter))
-    then
+    if config #> '{metadata, inbox.id}' = info #> '{config, metadata, inbox.id}' and inbox_uncovered(old_filters, filters) <> '{}' then
         if request -> 'stream_info' is null then
             return inbox_step('read_stream');
         end if;
@@ -324,7 +322,7 @@ begin
     end if;
     return jsonb_build_object('step', 'ready', 'durable_id', d.id, 'instance', inbox_instance(),
         'subjects', own,
-        'unwanted', array(select filter from unnest(inbox_get_filters(info -> 'config')) as filter where not inbox_any_covers(wanted || own, filter)),
+        'unwanted', inbox_uncovered(inbox_get_filters(info -> 'config'), wanted || own),
         'has_retries', exists (select from dead_letters where consumer = request ->> 'consumer' and retry),
         'notice', case when (info -> 'num_redelivered')::int > 0
             then inbox_describe_blocker((info #> '{config, ack_wait}')::float8 / 1e9 * interval '1 s') end);

@@ -22,6 +22,11 @@ begin
     return exists (select from unnest(filters) as wide where inbox_covers(wide, narrow));
 end $$;
 
+-- Returns the filters that none of the others covers.
+create or replace function inbox_uncovered(filters text[], others text[]) returns text[] language sql immutable set search_path from current as $$
+    select array(select filter from unnest(filters) as filter where not inbox_any_covers(others, filter))
+$$;
+
 -- Reports whether some subject matches both filters.
 create or replace function inbox_overlaps(one text, other text) returns boolean language sql immutable as $$
     select (cardinality(x) = cardinality(y) or '>' = any (x[1 : cardinality(y)] || y[1 : cardinality(x)]))

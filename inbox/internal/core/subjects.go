@@ -1,15 +1,13 @@
 package core
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // matchesAny reports whether one of the filters matches a message's subject.
 func matchesAny(filters []string, subject string) bool {
-	for _, filter := range filters {
-		if matches(filter, subject) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(filters, func(filter string) bool { return matches(filter, subject) })
 }
 
 func matches(filter, subject string) bool {

@@ -108,10 +108,7 @@ func TestInboxPrintsTheCommandIfItMayNotGoBack(t *testing.T) {
 			o.Users = []*server.User{{Username: "test"}, {Username: "consumer", Password: "secret", Permissions: denied}}
 			o.NoAuthUser = "test"
 		})
-		testenv.Eventually(l, "the stream", func() bool {
-			_, err := l.js.Stream(l.Context(), "EVENTS")
-			return err == nil
-		})
+		l.awaitStream()
 		natsURL := "NATS_URL=" + strings.Replace(l.nats.URL(), "//", "//consumer:secret@", 1)
 		l.sendPlaced("1")
 		l.stop(l.startRecorder(natsURL, "SUBJECTS=events.order.plcaed"))

@@ -214,10 +214,7 @@ func checkLeastPrivileges(l *inboxLab) {
 		o.Users = parsed.Users
 		o.NoAuthUser = "test"
 	})
-	testenv.Eventually(l, "the stream", func() bool {
-		_, err := l.js.Stream(l.Context(), "EVENTS")
-		return err == nil
-	})
+	l.awaitStream()
 
 	database, err := url.Parse(l.url)
 	l.must(err)

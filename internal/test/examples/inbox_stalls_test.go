@@ -72,10 +72,7 @@ func checkDroppedTables(l *inboxLab) {
 
 func checkDomain(l *inboxLab) {
 	l.nats.RestartWith(func(o *server.Options) { o.JetStreamDomain = "hub" })
-	testenv.Eventually(l, "the stream", func() bool {
-		_, err := l.js.Stream(l.Context(), "EVENTS")
-		return err == nil
-	})
+	l.awaitStream()
 	l.sendPlaced("1")
 	if p := l.launchRecorder("DOMAIN=other"); p.Wait(patience) == 0 || !strings.Contains(p.Logs(), "$JS.other.API") {
 		l.Error("the consumer doesn't end with the subject of the wrong domain")
@@ -151,10 +148,7 @@ func TestInboxPassesARemovedMessageThatAwaitsItsAck(t *testing.T) {
 			testenv.Eventually(l, "the server's end", func() bool { return !server.Running() })
 			meanwhile()
 			server.Start()
-			testenv.Eventually(l, "the stream", func() bool {
-				_, err := l.js.Stream(t.Context(), "EVENTS")
-				return err == nil
-			})
+			l.awaitStream()
 		}
 		l.stop(l.startRecorder(natsURL, "TIMEOUT_MILLIS=1000"))
 		l.sendEvent("events.user.created", "stays")

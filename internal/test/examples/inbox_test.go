@@ -233,6 +233,15 @@ func (l *inboxLab) launchRecorder(variables ...string) *testenv.Process {
 	return l.startProgram(l.recorder, env)
 }
 
+// awaitStream waits until NATS answers for the stream, as after a restart.
+func (s *shop) awaitStream() {
+	s.Helper()
+	testenv.Eventually(s, "the stream", func() bool {
+		_, err := s.js.Stream(s.Context(), "EVENTS")
+		return err == nil
+	})
+}
+
 // sendEvent publishes an event whose name is its id, and its payload's member "name". The headers are pairs of a name and a value.
 func (s *shop) sendEvent(subject, name string, headers ...string) {
 	s.Helper()
