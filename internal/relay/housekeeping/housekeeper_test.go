@@ -260,6 +260,8 @@ func TestRetention(t *testing.T) {
 	stop := h.start()
 	h.eventuallyRemoved(1200)
 	stop()
+	// The last statement may still run, and would remove the next rows without counting them.
+	testenv.Eventually(t, "its connection to be gone", func() bool { return h.connections() == 0 })
 	h.published("61 min", ids[1900:2000]...)
 	h.retention.tables[0].pass = pass{}
 	stop = h.start()
