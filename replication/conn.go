@@ -52,13 +52,14 @@ type Conn struct {
 func Connect(ctx context.Context, config *pgconn.Config, dial pgconn.DialFunc) (*Conn, error) {
 	config = config.Copy()
 	for name, value := range map[string]string{
-		"replication":         "database",
-		"application_name":    postgres.WalsenderName,
-		"client_encoding":     "UTF8",
-		"statement_timeout":   "0",
-		"lock_timeout":        "0",
-		"wal_sender_timeout":  fmt.Sprint(senderTimeout.Milliseconds()),
-		"tcp_keepalives_idle": "5", "tcp_keepalives_interval": "2", "tcp_keepalives_count": "3",
+		"replication":           "database",
+		"application_name":      postgres.WalsenderName,
+		"client_encoding":       "UTF8",
+		"quote_all_identifiers": "off", // as in the other sessions, since it changes the text of a regclass
+		"statement_timeout":     "0",
+		"lock_timeout":          "0",
+		"wal_sender_timeout":    fmt.Sprint(senderTimeout.Milliseconds()),
+		"tcp_keepalives_idle":   "5", "tcp_keepalives_interval": "2", "tcp_keepalives_count": "3",
 		// It bounds also how long data waits for a window that is closed, as it is while
 		// NATS is down (tcp(7)); wal_sender_timeout tells that from a host that is gone.
 		"tcp_user_timeout":    "0",

@@ -87,10 +87,12 @@ func prepareSession(ctx context.Context, conn *pgconn.PgConn, parameters map[str
 	}
 	// In options, Postgres ignores the case of a name, and reads a dash as an underscore.
 	options := strings.ReplaceAll(strings.ToLower(parameters["options"]), "-", "_")
+	settings := map[string]string{"quote_all_identifiers": "off"} // our queries compare the names that Postgres prints
 	if parameters[readOnly] == "" && !strings.Contains(options, readOnly) {
-		if err := postgres.Set(ctx, conn, map[string]string{readOnly: "off"}); err != nil {
-			return err
-		}
+		settings[readOnly] = "off"
+	}
+	if err := postgres.Set(ctx, conn, settings); err != nil {
+		return err
 	}
 	return postgres.NoTransactionTimeout(ctx, conn)
 }
