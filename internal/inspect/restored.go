@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
@@ -48,10 +49,17 @@ func FindIDSequence(ctx context.Context, conn *pgx.Conn, t outbox.Table) (adopti
 	return s, fault.Wrap(err, "find the sequence of %s", t)
 }
 
-// CountPending returns the number of the table's pending rows, but at most the limit.
-func CountPending(ctx context.Context, conn *pgx.Conn, t outbox.Table, limit int) (int, error) {
+// CountPending returns the number of the table's pending rows, but at most the limit. Unless createdBy is zero, it leaves out the later
+// rows of a built-in table. In any other, the application's clock may have set the creation time.
+func CountPending(ctx context.Context, conn *pgx.Conn, t outbox.Table, limit int, createdBy time.Time) (int, error) {
 	m := t.Mapping()
-	count, err := postgres.Value[int](ctx, conn, `select count(*) from (select from `+m.Name+` e where `+m.State()+` = 'pending' limit $1) as pending`, limit)
+	condition := m.State() + ` = 'pending'`
+	args := []any{limit}
+	if t.HasBuiltInIDs() && !createdBy.IsZero() {
+		condition += ` and ` + m.Time("created_at") + ` <= $2`
+		args = append(args, createdBy)
+	}
+	count, err := postgres.Value[int](ctx, conn, `select count(*) from (select from `+m.Name+` e where `+condition+` limit $1) as pending`, args...)
 	return count, fault.Wrap(err, "count the pending rows of %s", t)
 }
 

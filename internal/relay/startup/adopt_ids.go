@@ -45,8 +45,12 @@ func (u *idUsage) add(tables outbox.Table, ids []string) {
 func (a *Adoption) readCounters(ctx context.Context, used idUsage) (counters []adoption.Counter, _ error) {
 	for _, table := range a.conns.DB.Table.All() {
 		name := table.String()
-		sequence, err := inspect.FindIDSequence(ctx, a.conns.DB.SQL, table)
-		if err != nil && !tolerateQueryError(a.conns, name, err) {
+		var sequence adoption.Sequence
+		_, err := newDiagnosis(a.conns).read(ctx, table, func() (err error) {
+			sequence, err = inspect.FindIDSequence(ctx, a.conns.DB.SQL, table)
+			return err
+		})
+		if err != nil {
 			return nil, err
 		}
 		counter := adoption.Counter{Table: name, HasIntegerIDs: inspect.HasIntegerIDs(table), Sequence: sequence,

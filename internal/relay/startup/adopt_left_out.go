@@ -65,13 +65,16 @@ func (a *Adoption) readPendingRows(ctx context.Context, recorded *provenance.Rec
 		published = nil // every pending row counts, even one that was published before and is pending again
 	}
 	var summary inspect.PendingSummary
-	clock, err := provenance.ReadClock(ctx, conn, table, recorded.Now)
-	if err == nil {
-		summary, err = inspect.SummarizePending(ctx, conn, table, published, rows.StaysPending)
-	}
-	if tolerateQueryError(a.conns, table.String(), err) {
+	var clock provenance.Clock
+	isRead, err := newDiagnosis(a.conns).read(ctx, table, func() (err error) {
+		if clock, err = provenance.ReadClock(ctx, conn, table, recorded.Now); err == nil {
+			summary, err = inspect.SummarizePending(ctx, conn, table, published, rows.StaysPending)
+		}
+		return err
+	})
+	if !isRead {
 		rows.IsUnreadable = true
-		return rows, nil
+		return rows, err
 	}
 	rows.Exist = summary.Exist
 	rows.HasRowAfterPublished = toAnswer(summary.HasRowAfterPublished)

@@ -45,7 +45,11 @@ func (a *Adoption) readMessages(ctx context.Context) error {
 	}
 	ids := listRowIDs(e, recent)
 	usedIDs.add(e.DB.Table, ids)
-	if found.Database.HasNewIDs, err = a.suspectsNewIDs(ctx, ids); err != nil && !tolerateQueryError(e, e.DB.Table.String(), err) {
+	_, err = newDiagnosis(e).read(ctx, e.DB.Table, func() (err error) {
+		found.Database.HasNewIDs, err = a.suspectsNewIDs(ctx, ids)
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	if found.Database.Counters, err = a.readCounters(ctx, usedIDs); err != nil {

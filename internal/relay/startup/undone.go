@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"slices"
-
-	"github.com/jackc/pgx/v5/pgconn"
+	"time"
 
 	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/recovery/restore"
 	"outbox-relay/internal/relay/endpoints"
@@ -26,7 +26,8 @@ func (l lineage) findUndone(ctx context.Context, e *endpoints.Conns, messages []
 		return restore.Findings{}, nil
 	}
 	checkpointMessage := window.Message{ID: l.Checkpoint.MessageID}
-	rows, err := lookUpRows(ctx, e, listRowIDs(e, append(suspects, checkpointMessage)), l.Origin)
+	d := newDiagnosis(e)
+	rows, err := d.lookUpRows(ctx, listRowIDs(e, append(suspects, checkpointMessage)), l.Origin)
 	if err != nil {
 		return restore.Findings{}, err
 	}
@@ -35,60 +36,63 @@ func (l lineage) findUndone(ctx context.Context, e *endpoints.Conns, messages []
 	_, hasRow := rows.Found[checkpointMessage.ID]
 	l.HasRowForEachEvent = hasRow && !l.hasEmitted && !e.DB.Table.Columns.FollowsRows && !e.DB.Tables.Change().Messages
 	if consumed := restore.CountGone(suspects); consumed > 0 && l.HasRowForEachEvent {
-		rows.Pending, err = countPending(ctx, e, consumed)
+		rows.Pending, err = d.countPending(ctx, consumed, l.findLastSurvivingTime(ctx, e))
 	}
 	return l.FindUndone(messages, rows), err
 }
 
-// countPending counts the pending rows of all tables, up to a limit. The result is nil if a table can't be read. It is also nil during a
-// replay or retry, whose messages belong to rows that aren't pending.
-func countPending(ctx context.Context, e *endpoints.Conns, limit int) (*int, error) {
-	batch, err := e.DB.Store.Batch(ctx)
+// findLastSurvivingTime returns a time after which no row was created that a relay can have published, or the zero time if none is known.
+// That is when Postgres started or was promoted, if no relay has run since.
+func (l lineage) findLastSurvivingTime(ctx context.Context, e *endpoints.Conns) time.Time {
+	if !l.HasRestarted && l.Timeline == l.Checkpoint.Timeline {
+		return time.Time{}
+	}
+	// A promoted server keeps the time of the last commit that it has replayed.
+	last, err := postgres.Value[time.Time](ctx, e.DB.SQL, `select greatest(pg_catalog.pg_postmaster_start_time(), pg_catalog.pg_last_xact_replay_timestamp())`)
+	if err != nil || last.Before(l.Checkpoint.UpdatedAt) {
+		return time.Time{}
+	}
+	return last
+}
+
+// countPending counts the pending rows of all tables, up to a limit. It leaves out those that are known to be newer than createdBy. The
+// result is nil if a table can't be read. It is also nil during a replay or retry, whose messages belong to rows that aren't pending.
+func (d diagnosis) countPending(ctx context.Context, limit int, createdBy time.Time) (*int, error) {
+	db := d.conns.DB
+	batch, err := db.Store.Batch(ctx)
 	if err != nil || len(batch.Left()) > 0 {
 		return nil, err
 	}
 	total := 0
-	for _, table := range e.DB.Table.All() {
-		count, err := inspect.CountPending(ctx, e.DB.SQL, table, limit)
-		if tolerateQueryError(e, table.String(), err) {
-			return nil, nil
-		}
-		if err != nil {
+	for _, table := range db.Table.All() {
+		isRead, err := d.read(ctx, table, func() error {
+			count, err := inspect.CountPending(ctx, db.SQL, table, limit, createdBy)
+			total += count
+			return err
+		})
+		if !isRead {
 			return nil, err
 		}
-		total += count
 	}
 	return &total, nil
 }
 
 // lookUpRows reads the rows with these ids. If Postgres refuses to read a table, it goes on with the other tables.
-func lookUpRows(ctx context.Context, e *endpoints.Conns, ids []string, origin string) (restore.Rows, error) {
+func (d diagnosis) lookUpRows(ctx context.Context, ids []string, origin string) (restore.Rows, error) {
 	rows := restore.Rows{Found: map[string]window.Evidence{}, Unreadable: map[string]bool{}}
-	for _, part := range e.DB.Table.Parts(ids) {
-		err := visitRowsOfPart(ctx, e.DB, part, collectEvidence(rows.Found, origin))
-		if err == nil {
-			continue
-		}
-		if !tolerateQueryError(e, part.Table.String(), err) {
+	for _, part := range d.conns.DB.Table.Parts(ids) {
+		isRead, err := d.read(ctx, part.Table, func() error { return visitRowsOfPart(ctx, d.conns.DB, part, collectEvidence(rows.Found, origin)) })
+		if err != nil {
 			return rows, err
+		}
+		if isRead {
+			continue
 		}
 		for _, id := range part.IDs {
 			rows.Unreadable[part.Known(id)] = true
 		}
 	}
 	return rows, nil
-}
-
-// tolerateQueryError is for queries that only diagnose. It returns true, and logs a warning, if Postgres has refused the query and the
-// connection still works. The caller then continues without that table.
-func tolerateQueryError(e *endpoints.Conns, table string, err error) bool {
-	var refusal *pgconn.PgError
-	if !errors.As(err, &refusal) || e.DB.SQL.IsClosed() {
-		return false
-	}
-	e.Report.Log.Warn("can't read a table: continuing without checking it for lost events", "table", table, "error", refusal.Message,
-		"remedy", "run `outbox-relay doctor`, and see docs/restoring.md#what-couldnt-be-checked")
-	return true
 }
 
 // listRowIDs returns the ids that the rows of these messages can have.
