@@ -68,8 +68,8 @@ type Facts struct {
 	// Adopted is set by the adopt command, and cleared by the relay's next start.
 	Adopted *Adopted `json:"adopted,omitempty"`
 	// UndoneUntil is the stream's last sequence at the time when undone or unchecked events were last found. The status command would take
-	// their messages for another publisher's, and uses this value to avoid that false alarm.
-	UndoneUntil uint64 `json:"undone_until,omitempty"`
+	// their messages for another publisher's, and uses this value to avoid that false alarm. It is set to 0 when another publisher is found.
+	UndoneUntil *uint64 `json:"undone_until,omitempty"`
 	// Repaired is when a repair last left no event missing; zero: none has.
 	Repaired time.Time `json:"repaired,omitzero"`
 	// Streams have acknowledged events with OUTBOX_STREAM_MODE=any, the latest last.

@@ -23,7 +23,7 @@ func (r *Record) NotePublisher(ctx context.Context, after, upTo uint64) error {
 	}
 	was := cmp.Or(r.Publisher, &Publisher{})
 	r.Publisher = &Publisher{NewFrom: upTo + 1, HasReturned: was.NewFrom > 0 && after >= was.NewFrom}
-	return r.store(ctx, Facts{Publisher: r.Publisher})
+	return r.store(ctx, Facts{Publisher: r.Publisher, UndoneUntil: new(uint64(0))})
 }
 
 // ForgetPublisher records an operator's word that nobody else publishes any more.

@@ -1,6 +1,10 @@
 package provenance
 
-import "context"
+import (
+	"context"
+
+	"outbox-relay/sink/route"
+)
 
 // Adopted keeps what the adopt command has found before it replaced the checkpoint, so that a second adopt gives the same advice.
 type Adopted struct {
@@ -32,5 +36,10 @@ func (r *Record) NoteAdopted(ctx context.Context, adopted Adopted) error {
 
 // NoteUndoneUntil stores the stream's last sequence. Call it after finding undone or unchecked events.
 func (r *Record) NoteUndoneUntil(ctx context.Context, lastSequence uint64) error {
-	return r.store(ctx, Facts{UndoneUntil: lastSequence})
+	return r.store(ctx, Facts{UndoneUntil: &lastSequence})
+}
+
+// HasUndoneNear reports whether undone events explain why the checkpoint, which is at this sequence, says that the stream has foreign messages.
+func (f *Facts) HasUndoneNear(sequence uint64) bool {
+	return f.UndoneUntil != nil && *f.UndoneUntil != 0 && sequence <= *f.UndoneUntil+route.TrustRun && !f.HasRegularPublisher()
 }

@@ -44,7 +44,7 @@ func Read(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*Record, er
 	var database string
 	var started pgtype.Timestamptz
 	err := conn.QueryRow(ctx, `select facts, `+gapStateSQL+`,
-			`+postgres.CheckpointDatabase+`, (select oid from pg_catalog.pg_database where datname = pg_catalog.current_database()),
+			`+postgres.CheckpointDatabase+`, `+postgres.DatabaseOID+`,
 			pg_catalog.clock_timestamp(), pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint, stream_sequence,
 			message_id is not null or ordinal > 0 or backfilled > 0, started_at,
 			coalesce(left_out_xid::text::bigint, 0)

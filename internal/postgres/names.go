@@ -18,3 +18,6 @@ func Name(parts ...string) string {
 	}
 	return strings.Join(shown, ".")
 }
+
+// DatabaseOID is SQL for the current database's OID. Some services withhold pg_database, so it takes the OID from the path of a catalog's file.
+const DatabaseOID = `pg_catalog.split_part(pg_catalog.pg_relation_filepath('pg_catalog.pg_class'), '/', -2)::pg_catalog.oid`

@@ -28,8 +28,7 @@ func judgeForeignMessages(ctx context.Context, f *facts.Set) (Result, error) {
 	if err != nil {
 		return report(), err
 	}
-	isFromRestore := record.UndoneUntil != 0 && progress.Checkpoint.Sequence <= record.UndoneUntil+route.TrustRun
-	if isFromRestore && !record.HasRegularPublisher() {
+	if record.HasUndoneNear(progress.Checkpoint.Sequence) {
 		return report(), nil
 	}
 	return report(&fault.Error{What: "other clients have published on the relay's subjects, or a restore has lost events that the stream has",

@@ -64,7 +64,7 @@ func explainForeignMessages(eventsAgo uint64) func(*world) {
 		w.Progress.Checkpoint.Foreign = true
 		w.Progress.Checkpoint.Sequence = 10 + eventsAgo
 		w.Stream.Stream.Last = 10 + eventsAgo
-		w.Record.UndoneUntil = 10
+		w.Record.UndoneUntil = new(uint64(10))
 	}
 }
 func loseMessages(w *world) {
