@@ -108,7 +108,7 @@ func findTableLocks(ctx context.Context, conn *pgx.Conn, condition string, args 
 			join pg_catalog.pg_class c on c.oid = coalesce(i.indrelid, l.relation),
 			pg_catalog.array_position(array['ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'], l.mode) as strength
 		where l.locktype = 'relation' and strength is not null and `+condition+`
-			and l.database = (select oid from pg_catalog.pg_database where datname = pg_catalog.current_database())
+			and l.database = `+postgres.DatabaseOID+`
 		order by c.oid, l.granted desc, strength desc, l.waitstart, l.pid in (select pid from held where locktype = 'transactionid') is not true, l.pid`, args...)
 }
 

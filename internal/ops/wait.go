@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tableset"
 	"outbox-relay/internal/base/wait"
@@ -214,6 +215,11 @@ func (w *waiter) printVerdict(ctx context.Context) error {
 	}
 	if a.Table.Columns.DueAt != "" {
 		printLine(a.Out, "Rows that are not due yet are left out.")
+	}
+	if unread := provenance.WarnOfUnreadOutbox(ctx, w.conn, a.Table); unread != nil {
+		printLine(a.Out, "Every event in %s that was committed before this command is published or parked.", a.Table)
+		printAdvice(a.Out, "But %s.", unread)
+		return nil
 	}
 	printLine(a.Out, "Every event committed before this command is published or parked.")
 	return nil

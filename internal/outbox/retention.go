@@ -136,7 +136,7 @@ func (t Table) DropPartitions(ctx context.Context, conn *pgx.Conn, age time.Dura
 // UsedBy returns the virtual ids of the transactions that have a lock on the table.
 func (t Table) UsedBy(ctx context.Context, conn *pgx.Conn) ([]string, error) {
 	rows, _ := conn.Query(ctx, `select virtualtransaction from pg_catalog.pg_locks where relation = pg_catalog.to_regclass($1) and granted
-		and database = (select oid from pg_catalog.pg_database where datname = pg_catalog.current_database())`, t.String())
+		and database = `+postgres.DatabaseOID, t.String())
 	transactions, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	return transactions, fault.Wrap(err, "look who uses %s", t)
 }

@@ -10,6 +10,7 @@ import (
 
 	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/ops/facts"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
@@ -17,7 +18,9 @@ import (
 
 var serverChecks = []*Check{
 	{Name: "connection", judge: withFact(pickPostgres, describeConnection)},
+	{Name: "catalogs", Scope: IdleStatus, Kind: problem.StartRefused, needs: []string{"connection"}, judge: judgeCatalogs},
 	{Name: "variables", needs: []string{"connection"}, judge: judgeVariables},
+	{Kind: problem.OutboxUnread, Scope: EachSurvey, needs: []string{"variables"}, judge: judgeUnreadOutbox},
 	{Name: "server_version", Scope: IdleStatus, Kind: problem.StartRefused, needs: []string{"variables"}, judge: withFact(pickPostgres, judgeVersion)},
 	{Name: "minor_version", needs: []string{"variables"}, judge: withFact(pickPostgres, judgeMinorVersion)},
 	{Name: "primary", needs: []string{"variables"}, judge: withFact(pickPostgres, judgePrimary)},
@@ -34,16 +37,30 @@ func describeConnection(p facts.Postgres, _ facts.Settings) Result {
 	return pass("%s as %s, database %s", net.JoinHostPort(p.Config.Host, fmt.Sprint(p.Config.Port)), p.Config.User, p.Database)
 }
 
+func judgeCatalogs(ctx context.Context, f *facts.Set) (Result, error) {
+	err := f.Query(ctx, func(ctx context.Context, conn *pgx.Conn) error {
+		return inspect.CheckCatalogs(ctx, conn, f.Settings.Relay.Table)
+	})
+	return sortError(err, "those that the relay needs can be read")
+}
+
 func judgeVariables(ctx context.Context, f *facts.Set) (Result, error) {
+	err := f.Query(ctx, func(ctx context.Context, conn *pgx.Conn) error {
+		return provenance.CheckForgottenVariables(ctx, conn, f.Settings.Relay.Table)
+	})
+	return sortError(err, "none seems to be forgotten")
+}
+
+func judgeUnreadOutbox(ctx context.Context, f *facts.Set) (Result, error) {
 	var warning *fault.Error
 	err := f.Query(ctx, func(ctx context.Context, conn *pgx.Conn) error {
 		warning = provenance.WarnOfUnreadOutbox(ctx, conn, f.Settings.Relay.Table)
-		return provenance.CheckForgottenVariables(ctx, conn, f.Settings.Relay.Table)
+		return nil
 	})
-	if err == nil && warning != nil {
-		return advise(warning), nil
+	if warning == nil {
+		return report(), err
 	}
-	return sortError(err, "none seems to be forgotten")
+	return report(warning), nil
 }
 
 func judgeVersion(p facts.Postgres, _ facts.Settings) Result {

@@ -19,11 +19,14 @@ import (
 // If the error was raised inside an SQL function, the hint names that function instead. It may be an application's trigger,
 // which can need other privileges.
 func WithGrantHint(err error) error {
+	var connect *pgconn.ConnectError
+	if postgres.IsCatalogDenied(err) && !errors.As(err, &connect) {
+		return fmt.Errorf("%w: as a superuser, let the relay's role use that; `outbox-relay doctor` prints the grant for a catalog", err)
+	}
 	var pgErr *pgconn.PgError
 	if errors.As(err, &pgErr) && pgErr.Where != "" {
 		return fmt.Errorf("%w, in %s", err, raisedIn(pgErr))
 	}
-	var connect *pgconn.ConnectError
 	// Add no hint to a failure to connect: ExplainConnect has already added one.
 	// A walsender needs no grants: it has this code for a file that it can't open.
 	if postgres.LacksGrant(err) && !errors.As(err, &connect) && !Of(err).Is(WalsenderFailed) {

@@ -82,7 +82,7 @@ func ListLockedWith(ctx context.Context, conn *pgx.Conn, table outbox.Table) []u
 	oids, _ := postgres.Value[[]uint32](ctx, conn, `with held as materialized (
 			select relation, virtualtransaction from pg_catalog.pg_locks
 			where locktype = 'relation' and mode = 'AccessExclusiveLock' and granted
-				and database = (select oid from pg_catalog.pg_database where datname = pg_catalog.current_database()))
+				and database = `+postgres.DatabaseOID+`)
 		select array(select relation from held where virtualtransaction in (select virtualtransaction from held where relation = $1))`, table.Layout.OID)
 	return oids
 }

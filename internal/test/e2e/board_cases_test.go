@@ -518,6 +518,12 @@ var liveCases = []boardCase{
 		g.env = g.with(g.asOwner()) // for the commands
 		return scene{g.bundle, r, g.fixBy(`grant ` + emit + ` to public`)}
 	}, wait: waitHolds},
+	{kinds: kinds{problem.OutboxUnread}, says: "no relay publishes the outbox outbox.events", cause: func(t stage) scene {
+		b := t.useMode(setupAlone(t.T, nil))
+		b.exec(`create schema outbox`)
+		b.migrate("TABLE=outbox.events")
+		return scene{b, b.streaming(), b.fixBy(`drop schema outbox cascade`)}
+	}},
 	{kinds: kinds{problem.SweepLate}, cause: func(t stage) scene {
 		g := t.setupGuest("FOLLOW=rows")
 		g.exec(`insert into box (state) select 'Done' from generate_series(1, 600000)`)

@@ -60,7 +60,7 @@ func (s scene) commitProbe() probe {
 
 // isPassed reports whether the checkpoint is past the event.
 func (p probe) isPassed() bool {
-	checkpoints := p.text(`select oid::regclass::text from pg_class where relname = 'outbox_relay_checkpoints' order by oid limit 1`)
+	checkpoints := p.text(`select oid::regclass::text from pg_class where relname = 'outbox_relay_checkpoints' order by pg_class.oid limit 1`)
 	return p.count(`select count(*) from `+checkpoints+` where slot = $1 and commit_lsn >= $2::pg_lsn`, p.slot(), p.lsn) > 0
 }
 
