@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"os"
@@ -98,6 +99,11 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	if err != nil {
 		return err
 	}
+	if !wasInstalled {
+		if err := checkAdditionalTables(ctx, conn, tables[0], tables[1:]); err != nil {
+			return fmt.Errorf("nothing was installed: %w", err)
+		}
+	}
 	logOtherReaders(ctx, cfg, log)
 	var faults []error
 	for i, table := range tables {
@@ -127,6 +133,25 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 		adviseOnSchemaTools(ctx, conn, tables[0], log)
 	}
 	return nil
+}
+
+// checkAdditionalTables finds the typos that would leave a first installation half done.
+func checkAdditionalTables(ctx context.Context, conn *pgx.Conn, first outbox.Table, additional []outbox.Table) error {
+	var faults []error
+	for _, table := range additional {
+		hasSchema, err := postgres.Value[bool](ctx, conn, `select exists (select from pg_catalog.pg_namespace where nspname = $1)`, table.Schema)
+		if err != nil {
+			return fault.Wrap(err, "look for the schema of %s", table)
+		}
+		if hasSchema || table.Schema == first.Schema { // the first table's schema is created with it
+			faults = append(faults, table.CheckBefore(ctx, conn))
+			continue
+		}
+		create := "CREATE SCHEMA " + postgres.Quote(table.Schema)
+		faults = append(faults, &fault.Error{What: "schema " + postgres.Name(table.Schema) + " does not exist",
+			Remedy: "check OUTBOX_TABLE; if it is right, first create the schema as the database's owner: " + create, SQL: create})
+	}
+	return errors.Join(faults...)
 }
 
 // isInstalled reports whether the relay's tables exist. It needs no privilege on their schema.

@@ -111,7 +111,9 @@ func TestSecondOutboxOfAForgottenTableIsReported(t *testing.T) {
 	id := b.text(`insert into outbox.events (aggregate_type, event_type, payload) values ('order', 'placed', '{}') returning id`)
 	r := b.streaming()
 	requireWords(t, r.Logs(), "level=WARN", unread)
-	requireWords(t, b.runToEnd(0, "doctor"), "warning  variables", unread)
+	requireWords(t, b.runToEnd(0, "doctor"), "warning  outbox_unread", unread)
+	requireWords(t, unwrap(b.runToEnd(0, "status")), "NOTICE", unread)
+	requireWords(t, unwrap(b.runToEnd(0, "wait")), `Every event in "public"."events"`, unread)
 
 	// A slot of the same database may be that of the other outbox's relay.
 	other := b.env["OUTBOX_SLOT"] + "_other"
@@ -181,4 +183,17 @@ func TestMigrateAdvisesOnSchemaTools(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestFirstMigrationChecksAllTablesFirst(t *testing.T) {
+	testenv.CI(t)
+	t.Parallel()
+	b := setupUnmigrated(t)
+	b.env = b.with("TABLE=a.events,b.events,a.more")
+	requireWords(t, b.runToEnd(1, "migrate"), "nothing was installed", `CREATE SCHEMA "b"`)
+	if b.hasSchema("a") {
+		t.Error("the first table was installed")
+	}
+	b.exec(`create schema b`)
+	b.runToEnd(0, "migrate")
 }
