@@ -350,6 +350,14 @@ groups:
           description: A failover or a restore lost transactions whose events were published. outbox-relay status has the remedy.
           runbook_url: docs/incidents.md#outboxrelayphantomevents
 
+      - alert: OutboxRelayRestoreUnchecked
+        expr: max without (kind, effect) (max_over_time(outbox_relay_problems{kind="restore_unchecked"}[2m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The relay {{ $labels.instance }} couldn't check whether Postgres has lost published events
+          description: After a failover or a restore, consumers may have events that the database lacks. outbox-relay status has the steps.
+          runbook_url: docs/incidents.md#outboxrelayrestoreunchecked
+
       - alert: OutboxRelayRowsLocked # unless most of the waiting rows are refused
         expr: min_over_time(outbox_relay_rows_waiting[30m]) > 0 unless last_over_time(outbox_relay_rows_refused[2m]) >= clamp_max(last_over_time(outbox_relay_rows_waiting[2m]) / 2, 10000)
         for: 30m

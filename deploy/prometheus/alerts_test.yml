@@ -455,6 +455,23 @@ tests:
         expr: sum by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: []
 
+  - name: a restore is unchecked until an operator accepts that
+    interval: 30s
+    input_series:
+      - {series: 'up{job="outbox-relay", instance="a:8080"}', values: '1x200'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a:8080", kind="restore_unchecked", effect="notice"}', values: '0x20 1x140 0x40'}
+    promql_expr_test:
+      - eval_time: 9m
+        expr: sum by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+      - eval_time: 75m
+        expr: sum by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="OutboxRelayRestoreUnchecked"}', value: 1}
+      - eval_time: 90m
+        expr: sum by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+
   - name: rows are locked for long
     interval: 30s
     input_series:

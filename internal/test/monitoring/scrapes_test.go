@@ -23,20 +23,21 @@ func raiseProblem(kind, effect string) series {
 
 // incidents has the metrics that make each critical rule fire. OutboxRelayDown has its own test, since it is about the scrapes themselves.
 var incidents = map[string][]series{
-	"Restarting":      {streaming, {name: "process_start_time_seconds", step: 30}},
-	"NotStreaming":    {{name: streaming.name, labels: streaming.labels}, {name: "process_start_time_seconds", step: 30}},
-	"Halted":          {{name: "outbox_relay_trouble", labels: `reason="halted_stream"`, first: 1}, raiseProblem("halted", "blocks_all"), {name: streaming.name, labels: streaming.labels}},
-	"NoProgress":      {streaming, {name: "outbox_relay_unrecorded_events", first: 5}, {name: "outbox_relay_events_recorded_total"}},
-	"Blocked":         {streaming, raiseProblem("interrupted", "blocks_all")},
-	"Late":            {streaming, raiseProblem("late", "delays_table")},
-	"EventsMissing":   {raiseProblem("stream_gap", "loses")},
-	"SafeWalSizeLow":  {{name: "outbox_relay_slot_safe_wal_bytes", first: 1}, {name: "outbox_relay_slot_retained_bytes", first: 9}},
-	"WalRetained":     {{name: "outbox_relay_slot_retained_bytes", first: 11e9}},
-	"SlotInDanger":    {{name: "outbox_relay_slot_wal_status", labels: `status="lost"`, first: 1}},
-	"ForeignMessages": {{name: "outbox_relay_foreign_messages_total", first: 1}},
-	"BrokerForgot":    {{name: "outbox_relay_broker_forgot_total", first: 1}},
-	"PhantomEvents":   {{name: "outbox_relay_phantom_events_total", first: 1}},
-	"EventsSkipped":   {{name: "outbox_relay_skipped_total", labels: `reason="status"`, first: 1}, raiseProblem("skipped", "loses")},
+	"Restarting":       {streaming, {name: "process_start_time_seconds", step: 30}},
+	"NotStreaming":     {{name: streaming.name, labels: streaming.labels}, {name: "process_start_time_seconds", step: 30}},
+	"Halted":           {{name: "outbox_relay_trouble", labels: `reason="halted_stream"`, first: 1}, raiseProblem("halted", "blocks_all"), {name: streaming.name, labels: streaming.labels}},
+	"NoProgress":       {streaming, {name: "outbox_relay_unrecorded_events", first: 5}, {name: "outbox_relay_events_recorded_total"}},
+	"Blocked":          {streaming, raiseProblem("interrupted", "blocks_all")},
+	"Late":             {streaming, raiseProblem("late", "delays_table")},
+	"EventsMissing":    {raiseProblem("stream_gap", "loses")},
+	"SafeWalSizeLow":   {{name: "outbox_relay_slot_safe_wal_bytes", first: 1}, {name: "outbox_relay_slot_retained_bytes", first: 9}},
+	"WalRetained":      {{name: "outbox_relay_slot_retained_bytes", first: 11e9}},
+	"SlotInDanger":     {{name: "outbox_relay_slot_wal_status", labels: `status="lost"`, first: 1}},
+	"ForeignMessages":  {{name: "outbox_relay_foreign_messages_total", first: 1}},
+	"BrokerForgot":     {{name: "outbox_relay_broker_forgot_total", first: 1}},
+	"RestoreUnchecked": {raiseProblem("restore_unchecked", "notice")},
+	"PhantomEvents":    {{name: "outbox_relay_phantom_events_total", first: 1}},
+	"EventsSkipped":    {{name: "outbox_relay_skipped_total", labels: `reason="status"`, first: 1}, raiseProblem("skipped", "loses")},
 }
 
 // describeScrapes returns a test for promtool with a scrape every 30 s. The pattern repeats, and has an x for each scrape that fails.
