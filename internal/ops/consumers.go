@@ -11,12 +11,16 @@ import (
 	"outbox-relay/sink/streamview"
 )
 
-// printedConsumers bounds the consumers in the text of status.
-const printedConsumers = 10
+const (
+	// listedConsumers bounds the consumers in JSON, on the page and in metrics. The checks judge all.
+	listedConsumers = 100
+	// printedConsumers bounds the consumers in the text of status.
+	printedConsumers = 10
+)
 
 // ConsumersStatus lists the durable consumers of our streams, except consumers that read only other publishers' subjects.
 type ConsumersStatus struct {
-	Durable []streamview.Consumer `json:"durable"`           // at most 100, the largest backlog first
+	Durable []streamview.Consumer `json:"durable"`           // at most 100: see streamview.SortConsumers
 	Streams []string              `json:"streams,omitempty"` // whose consumers these are, with OUTBOX_STREAM_MODE=any
 	Count   int                   `json:"count"`
 	Exact   bool                  `json:"exact"` // false: count is a lower bound
@@ -24,7 +28,7 @@ type ConsumersStatus struct {
 }
 
 func newConsumersStatus(c facts.Consumers, err error, usesAnyStream bool) *ConsumersStatus {
-	s := &ConsumersStatus{Durable: append([]streamview.Consumer{}, c.Listed...), Count: c.Count, Exact: c.IsExact}
+	s := &ConsumersStatus{Durable: append([]streamview.Consumer{}, c.Listed[:min(len(c.Listed), listedConsumers)]...), Count: c.Count, Exact: c.IsExact}
 	if usesAnyStream {
 		s.Streams = c.Streams
 	}
@@ -55,7 +59,7 @@ func (s *Status) consumersText(r *report) {
 	case list.Error != nil:
 		r.line("consumers", "%s", *list.Error)
 	case list.Count > printedConsumers:
-		r.line("consumers", "%s%d durable; those with the largest backlog:", figure.AtLeast(list.Exact), list.Count)
+		r.line("consumers", "%s%d durable; those without progress, or with the largest backlog:", figure.AtLeast(list.Exact), list.Count)
 	default:
 		r.line("consumers", "%s%d durable", figure.AtLeast(list.Exact), list.Count)
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"time"
@@ -15,8 +14,12 @@ import (
 	"outbox-relay/sink/route"
 )
 
-// maxConsumerPages bounds the requests for one list. A page has up to 256 consumers.
-const maxConsumerPages = 8
+const (
+	// maxConsumerPages bounds the requests for one list.
+	maxConsumerPages = 8
+	// MaxConsumers is the most that Consumers returns, since a page has up to 256.
+	MaxConsumers = 256 * maxConsumerPages
+)
 
 // Consumer is the state of a durable consumer.
 type Consumer struct {
@@ -39,7 +42,7 @@ type Consumer struct {
 	info *jetstream.ConsumerInfo
 }
 
-// Consumers lists the durable consumers, missing ones first and then the largest backlog. complete is false if there may be more.
+// Consumers lists the durable consumers, in the order of SortConsumers. complete is false if there may be more.
 func (s *Stream) Consumers(ctx context.Context) (durable []Consumer, complete bool, err error) {
 	all, complete, err := s.listConsumers(ctx)
 	// A named consumer that never expires is durable, too.
@@ -50,10 +53,11 @@ func (s *Stream) Consumers(ctx context.Context) (durable []Consumer, complete bo
 	return durable, complete, err
 }
 
-// SortConsumers puts missing consumers first, and then those with the largest backlog.
+// SortConsumers puts missing consumers first, then those that are or may be stuck, and then the others. Each group begins with the largest
+// backlog. So a list that is cut keeps those that need attention.
 func SortConsumers(consumers []Consumer) {
 	slices.SortStableFunc(consumers, func(a, b Consumer) int {
-		return cmp.Or(cmp.Compare(b.rank(), a.rank()), strings.Compare(a.Name, b.Name))
+		return cmp.Or(cmp.Compare(a.group(), b.group()), cmp.Compare(b.backlog(), a.backlog()), strings.Compare(a.Name, b.Name))
 	})
 }
 
@@ -135,12 +139,9 @@ func newConsumer(info *jetstream.ConsumerInfo) Consumer {
 
 func (c Consumer) backlog() uint64 { return c.Pending + uint64(c.Unacknowledged) }
 
-// rank is the backlog, or more than any if that isn't known.
-func (c Consumer) rank() uint64 {
-	if c.Missing {
-		return math.MaxUint64
-	}
-	return c.backlog()
+// group returns the consumer's place in the order of SortConsumers.
+func (c Consumer) group() int {
+	return slices.Index([]bool{c.Missing, c.Stuck != nil, c.MayBeStuck(), true}, true)
 }
 
 // MarshalJSON gives a missing consumer null for each figure.
@@ -170,80 +171,4 @@ func (c Consumer) Accepts(subject string) bool { return route.MatchesAny(c.Filte
 // Overlaps reports whether the consumer's filters match some subject of the pattern.
 func (c Consumer) Overlaps(pattern string) bool {
 	return slices.ContainsFunc(c.Filters(), func(filter string) bool { return route.Overlaps(filter, pattern) })
-}
-
-// Delivery says how far one consumer is with one message.
-type Delivery struct {
-	Consumer string `json:"consumer"`
-	State    string `json:"state"`  // acknowledged, delivered, waiting, passed or unknown
-	Behind   uint64 `json:"behind"` // for waiting: an upper bound of the messages that come first
-	Text     string `json:"text"`   // the same for people
-}
-
-// DeliveryOf returns the state of a message that the consumer accepts. JetStream reports only how far deliveries and
-// gapless acks have come, and counts a terminated message as acknowledged. subjects is the result of CountBySubject from before the
-// consumer was read.
-func (c Consumer) DeliveryOf(m *Message, subjects map[string]uint64) Delivery {
-	d := Delivery{Consumer: c.Name}
-	if c.Missing {
-		d.State = "unknown"
-		d.Text = "unknown: NATS lists the consumer as missing"
-		return d
-	}
-	switch delivered := c.info.Delivered.Stream; {
-	case m.Sequence > delivered:
-		d.State = "waiting"
-		d.Behind = min(m.Sequence-delivered, max(c.Pending, 1)) - 1 + uint64(c.Unacknowledged)
-		d.Text = fmt.Sprintf("waiting behind at most %d messages", d.Behind)
-	case c.mayStartAfter(m):
-		d.State = "passed"
-		d.Text = "passed: the consumer may have started after this message"
-	case c.hasSkippedMessages(subjects):
-		d.State = "passed"
-		d.Text = "passed: the consumer has skipped messages that its filter matches now, and this may be one"
-	case c.info.Config.AckPolicy == jetstream.AckNonePolicy:
-		d.State = "delivered"
-		d.Text = "delivered; the consumer sends no acks"
-	case m.Sequence > c.AckFloor && c.Unacknowledged > 0:
-		d.State = "delivered"
-		d.Text = "delivered; this or an earlier message waits for its ack"
-	case c.info.Config.MaxDeliver > 0:
-		d.State = "acknowledged"
-		d.Text = "acknowledged, or given up after max_deliver attempts"
-	case !slices.Equal(c.Filters(), []string{AnySubject}) && c.info.Delivered.Consumer != c.countPassed(subjects):
-		d.State = "acknowledged"
-		d.Text = "acknowledged, or skipped by an earlier filter"
-	default:
-		d.State = "acknowledged"
-		d.Text = "acknowledged"
-	}
-	return d
-}
-
-// countPassed returns how many messages of the stream match the consumer's filter, and are no longer ahead of it.
-func (c Consumer) countPassed(subjects map[string]uint64) uint64 {
-	var matching uint64
-	for subject, messages := range subjects {
-		if c.Accepts(subject) {
-			matching += messages
-		}
-	}
-	return matching - min(matching, c.Pending)
-}
-
-// hasSkippedMessages reports whether the consumer has had fewer deliveries than it has passed messages, as after its filter was widened.
-func (c Consumer) hasSkippedMessages(subjects map[string]uint64) bool {
-	return c.info.Config.DeliverPolicy == jetstream.DeliverAllPolicy && c.info.Delivered.Consumer < c.countPassed(subjects)
-}
-
-func (c Consumer) mayStartAfter(m *Message) bool {
-	switch config := c.info.Config; {
-	case config.DeliverPolicy == jetstream.DeliverAllPolicy:
-		return false
-	case config.OptStartSeq > 0:
-		return m.Sequence < config.OptStartSeq
-	case config.OptStartTime != nil:
-		return m.Stored.Before(*config.OptStartTime)
-	}
-	return m.Stored.Before(c.info.Created)
 }

@@ -33,7 +33,7 @@ const recentTime = 5 * time.Second
 // FindOverrun returns an Overrun if a limit of the stream is removing messages that the consumer needs, and otherwise nil. The caller must
 // have fetched info before the consumer's state. For a consumer that is clearly safe, it sends no request to NATS.
 func (s *Stream) FindOverrun(ctx context.Context, info jetstream.StreamInfo, c Consumer) (*Overrun, error) {
-	limit := findRemovingLimit(info)
+	limit := findRemovingLimit(info, c.hasLostUndelivered(info))
 	if limit == NoLimit || c.Missing || c.backlog() == 0 {
 		return nil, nil
 	}
@@ -63,8 +63,9 @@ func (s *Stream) FindOverrun(ctx context.Context, info jetstream.StreamInfo, c C
 	return &Overrun{Limit: limit, Sequence: oldest.Sequence}, nil
 }
 
-// findRemovingLimit returns a limit that removes the stream's messages at present, or soon will.
-func findRemovingLimit(info jetstream.StreamInfo) Limit {
+// findRemovingLimit returns a limit that removes the stream's messages at present, or soon will. hasLostMessages says that a consumer
+// never got some that are gone.
+func findRemovingLimit(info jetstream.StreamInfo, hasLostMessages bool) Limit {
 	config := info.Config
 	state := info.State
 	if state.Msgs == 0 {
@@ -76,9 +77,10 @@ func findRemovingLimit(info jetstream.StreamInfo) Limit {
 		if config.Discard == jetstream.DiscardOld {
 			return limit > 0 && used >= uint64(limit-limit/10)
 		}
-		// A stream with the discard policy "new" removes messages only when somebody lowers its limit. Afterwards it is full, and its
-		// oldest messages are missing. Messages differ in size, so it counts as full if two average ones wouldn't fit.
-		return limit > 0 && hasRemoved && used+2*perMessage > uint64(limit)
+		// A stream with the discard policy "new" removes messages only when somebody lowers its limit. Afterwards it is full. But so
+		// is one that has filled after a purge, so only a consumer's loss counts as evidence. Messages differ in size, so the stream
+		// counts as full if two average ones wouldn't fit.
+		return limit > 0 && hasRemoved && hasLostMessages && used+2*perMessage > uint64(limit)
 	}
 	switch {
 	case isAtLimit(state.Bytes, config.MaxBytes, state.Bytes/state.Msgs):

@@ -61,47 +61,52 @@ func (c Consumer) lastProgress() time.Time {
 	return time.Time{}
 }
 
+// isOld reports whether a time is at least StuckAfter before the consumer's info was read.
+func (c Consumer) isOld(t time.Time) bool { return c.info.TimeStamp.Sub(t) >= StuckAfter }
+
+func (c Consumer) mayLoop() bool { return c.Redelivered > 0 && c.Unacknowledged > 0 }
+
+// MayBeStuck is false if the consumer's info alone shows that it isn't stuck.
+func (c Consumer) MayBeStuck() bool {
+	return !c.Missing && c.backlog() > 0 && c.isOld(c.info.Created) && (c.isOld(c.lastProgress()) || c.mayLoop())
+}
+
 // FindStuck returns where the consumer is stuck, or nil. Progress is an ack, unless the consumer loops. All times are by
-// the clock of NATS.
-func (s *Stream) FindStuck(ctx context.Context, c Consumer, sightings Sightings) (*Stuck, error) {
-	if c.Missing || c.backlog() == 0 {
+// the clock of NATS. info must have been read after the consumer.
+func (s *Stream) FindStuck(ctx context.Context, info jetstream.StreamInfo, c Consumer, sightings Sightings) (*Stuck, error) {
+	if !c.MayBeStuck() {
 		return nil, nil
 	}
-	isOld := func(t time.Time) bool { return c.info.TimeStamp.Sub(t) >= StuckAfter }
 	since := c.lastProgress()
-	mayLoop := c.Redelivered > 0 && c.Unacknowledged > 0
-	if !isOld(c.info.Created) || !isOld(since) && !mayLoop {
-		return nil, nil
-	}
-	info, err := s.Info(ctx)
-	if err != nil {
-		return nil, err
-	}
+	mayLoop := c.mayLoop()
 	oldest, err := s.findOldest(ctx, info, c)
 	if err != nil || oldest == nil {
 		return nil, err
 	}
-	if since.IsZero() {
+	hasNeverAcknowledged := since.IsZero() && c.info.AckFloor.Consumer == 0 && s.hasReceivedAtMost(ctx, info, c, oldest.Sequence, int64(c.Unacknowledged))
+	if hasNeverAcknowledged {
+		since = c.info.Created
+	} else if since.IsZero() {
 		since = sightings.note(c, oldest.Sequence)
 	}
-	if !isOld(oldest.Stored) {
+	if !c.isOld(oldest.Stored) {
 		return nil, nil
 	}
 	// If the consumer has acknowledged no message with a higher sequence than oldest, its last ack moved the ack floor.
 	// That is progress, even with many redeliveries.
-	if mayLoop && !isOld(since) && s.hasReceivedAtMost(ctx, info, c, oldest.Sequence, int64(c.Unacknowledged)) {
+	if mayLoop && !c.isOld(since) && s.hasReceivedAtMost(ctx, info, c, oldest.Sequence, int64(c.Unacknowledged)) {
 		return nil, nil
 	}
 	loops := mayLoop && s.loops(ctx, info, c, oldest.Sequence)
 	if loops {
 		since = c.info.Created
-	} else if mayLoop && !isOld(since) { // where deliveries can't be counted, the time for as many shows the same
+	} else if mayLoop && !c.isOld(since) { // where deliveries can't be counted, the time for as many shows the same
 		ackWait := slices.Max(append([]time.Duration{c.info.Config.AckWait}, c.info.Config.BackOff...))
 		if seen := sightings.note(c, oldest.Sequence); c.info.TimeStamp.Sub(seen) >= loopAfter*ackWait {
 			since = seen
 		}
 	}
-	if !isOld(since) {
+	if !c.isOld(since) {
 		return nil, nil
 	}
 	since = slices.MaxFunc([]time.Time{since, oldest.Stored}, time.Time.Compare)

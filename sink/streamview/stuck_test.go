@@ -119,7 +119,9 @@ func (w *watched) requireStuckAt(want uint64, later time.Duration) {
 	if info.AckFloor.Last != nil {
 		info.AckFloor.Last = &info.TimeStamp
 	}
-	stuck, err := w.view.FindStuck(w.Context(), consumer, sightings)
+	stream, err := w.view.Info(w.Context())
+	w.must(err)
+	stuck, err := w.view.FindStuck(w.Context(), stream, consumer, sightings)
 	w.must(err)
 	w.seen = sightings.Present
 	if (stuck == nil) != (want == 0) || stuck != nil && stuck.Sequence != want {
@@ -162,6 +164,12 @@ func TestFindStuck(t *testing.T) {
 			failSecond(jetstream.WorkQueuePolicy, loopAfter) // it has nothing to count
 			w.requireStuckAt(0, 2*time.Minute)
 			w.requireStuckAt(5, time.Hour)
+
+			// It has never acknowledged anything, so no earlier sighting is needed.
+			begin(jetstream.LimitsPolicy, jetstream.ConsumerConfig{MaxAckPending: 1})
+			w.answer(2, "-NAK")
+			w.answer(1, "")
+			w.requireStuckAt(1, StuckAfter+time.Second)
 
 			// A consumer with batches has given them back many times, and now advances.
 			begin(jetstream.LimitsPolicy, jetstream.ConsumerConfig{MaxAckPending: 3})

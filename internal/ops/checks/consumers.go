@@ -25,6 +25,8 @@ var consumerChecks = []*Check{
 		judge: withEachConsumer(describeUnmatched)},
 }
 
+var errTooManyConsumers = fmt.Errorf("only the first %d consumers of a stream are checked", streamview.MaxConsumers)
+
 // withEachConsumer returns a judge of the consumers. describe returns nil for one without that problem.
 // If only some streams fail, the findings of the others are still reported.
 func withEachConsumer(describe func(c streamview.Consumer, name string) *fault.Error) judge {
@@ -36,12 +38,18 @@ func withEachConsumer(describe func(c streamview.Consumer, name string) *fault.E
 				found = append(found, one)
 			}
 		}
+		if err == nil && consumers.Count >= streamview.MaxConsumers && !consumers.IsExact {
+			err = errTooManyConsumers
+		}
 		if err == nil {
 			return report(found...), nil
 		}
 		unread := &fault.Error{What: "the consumers were not checked: " + err.Error(), Remedy: startNATSServers}
 		if errors.Is(err, streamview.ErrDenied) {
 			unread.Remedy = "allow the user CONSUMER.LIST and STREAM.MSG.GET for each stream that gets events"
+		}
+		if errors.Is(err, errTooManyConsumers) {
+			unread.Remedy = "as a NATS administrator, delete the unused ones, or watch the others with `nats consumer report`"
 		}
 		result := reportAs(Skipped, problem.NotChecked, unread)
 		if len(found) > 0 {

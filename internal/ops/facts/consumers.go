@@ -13,12 +13,9 @@ import (
 	"outbox-relay/sink/streamview"
 )
 
-// listedConsumers bounds the consumers in JSON, on the page and in metrics.
-const listedConsumers = 100
-
 // Consumers are the durable consumers of our streams, except consumers that read only other publishers' subjects.
 type Consumers struct {
-	// Listed begins with the largest backlog.
+	// Listed has them all, in the order of streamview.SortConsumers.
 	Listed []streamview.Consumer
 	// Streams are those whose consumers were asked for.
 	Streams []string
@@ -81,7 +78,6 @@ func (r Routes) ListConsumers(ctx context.Context, view *streamview.Stream, sigh
 				isComplete = false
 			}
 		}
-		listed = listed[:min(len(listed), listedConsumers)]
 		if err == nil && sightings != nil {
 			err = r.findStuck(ctx, stream, listed, *sightings)
 		}
@@ -90,7 +86,6 @@ func (r Routes) ListConsumers(ctx context.Context, view *streamview.Stream, sigh
 		failure = cmp.Or(failure, err)
 	}
 	streamview.SortConsumers(all.Listed)
-	all.Listed = all.Listed[:min(len(all.Listed), listedConsumers)]
 	return all, failure
 }
 
@@ -146,8 +141,15 @@ func (r Routes) isOursAlone(ctx context.Context, stream *streamview.Stream, conf
 
 // findStuck fills in Stuck. If a consumer's filters don't show that it gets our events, the message that it is stuck at must.
 func (r Routes) findStuck(ctx context.Context, stream *streamview.Stream, consumers []streamview.Consumer, sightings streamview.Sightings) error {
+	if !slices.ContainsFunc(consumers, streamview.Consumer.MayBeStuck) {
+		return nil
+	}
+	info, err := stream.Info(ctx)
+	if err != nil {
+		return err
+	}
 	for i, c := range consumers {
-		stuck, err := stream.FindStuck(ctx, c, sightings)
+		stuck, err := stream.FindStuck(ctx, info, c, sightings)
 		if err != nil {
 			return err
 		}

@@ -91,7 +91,7 @@ func (r *Result) AddMessages(ctx context.Context, stream *streamview.Stream) err
 		return err
 	}
 	stream = stream.Keeping(r.maxContent)
-	subjects := stream.CountBySubject(ctx, info)
+	subjects := streamview.NewSubjectCounts(stream.CountBySubject(ctx, info))
 	consumers, complete, err := stream.Consumers(ctx)
 	if err != nil {
 		r.Notes = append(r.Notes, err.Error())
@@ -140,7 +140,7 @@ func (r *Result) locateWithoutRow(ctx context.Context, stream *streamview.Stream
 	return nil, nil
 }
 
-func (r *Result) setMessage(e *Event, stream string, m *streamview.Message, consumers []streamview.Consumer, subjects map[string]uint64) {
+func (r *Result) setMessage(e *Event, stream string, m *streamview.Message, consumers []streamview.Consumer, subjects *streamview.SubjectCounts) {
 	if m == nil {
 		return
 	}
@@ -153,7 +153,7 @@ func (r *Result) setMessage(e *Event, stream string, m *streamview.Message, cons
 	}
 }
 
-func (r *Result) describeDelivery(c streamview.Consumer, m *streamview.Message, subjects map[string]uint64) streamview.Delivery {
+func (r *Result) describeDelivery(c streamview.Consumer, m *streamview.Message, subjects *streamview.SubjectCounts) streamview.Delivery {
 	delivery := c.DeliveryOf(m, subjects)
 	for _, ahead := range r.ConsumersAhead {
 		if ahead.IsAbout(c) && ahead.First <= m.Sequence && m.Sequence <= ahead.Last && delivery.State != "waiting" {

@@ -42,11 +42,12 @@ func TestConsumerBehindALimitGetsANotice(t *testing.T) {
 		mode, limit string
 		edit        func(*jetstream.StreamConfig)
 	}{
-		"lowered":     {"own", "size limit", func(c *jetstream.StreamConfig) { c.Discard, c.MaxBytes = jetstream.DiscardOld, 10_000 }},
-		"rolling":     {"any", "limit of messages", func(c *jetstream.StreamConfig) { c.Discard, c.MaxMsgs = jetstream.DiscardOld, 20 }},
-		"per subject": {"own", "limit per subject", func(c *jetstream.StreamConfig) { c.MaxMsgsPerSubject = 20 }},
-		"far away":    {"own", "", func(c *jetstream.StreamConfig) { c.Discard, c.MaxMsgs, c.MaxAge = jetstream.DiscardOld, 100, time.Hour }},
-		"just full":   {"own", "", func(c *jetstream.StreamConfig) { c.MaxMsgs = 51 }},
+		"lowered":            {"own", "size limit", func(c *jetstream.StreamConfig) { c.Discard, c.MaxBytes = jetstream.DiscardOld, 10_000 }},
+		"rolling":            {"any", "limit of messages", func(c *jetstream.StreamConfig) { c.Discard, c.MaxMsgs = jetstream.DiscardOld, 20 }},
+		"per subject":        {"own", "limit per subject", func(c *jetstream.StreamConfig) { c.MaxMsgsPerSubject = 20 }},
+		"far away":           {"own", "", func(c *jetstream.StreamConfig) { c.Discard, c.MaxMsgs, c.MaxAge = jetstream.DiscardOld, 100, time.Hour }},
+		"full after a purge": {"own", "", func(c *jetstream.StreamConfig) { c.MaxMsgs = 50 }},
+		"just full":          {"own", "", func(c *jetstream.StreamConfig) { c.MaxMsgs = 51 }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -65,6 +66,9 @@ func TestConsumerBehindALimitGetsANotice(t *testing.T) {
 			b.must(err)
 			for m := range batch.Messages() {
 				b.must(m.DoubleAck(t.Context()))
+			}
+			if name == "full after a purge" {
+				b.must(b.stream().Purge(t.Context(), jetstream.WithPurgeSequence(2)))
 			}
 			b.editStream(c.edit)
 			if name == "lowered" { // older servers remove messages at that edit even with discard new, and end in this state

@@ -66,6 +66,21 @@ func TestManyConsumers(t *testing.T) {
 }
 
 // Random ids don't show which rows are new. The search still finds them, and not a row from the table's beginning.
+func TestConsumerBehindManyBusierOnesIsJudged(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupFresh(t)
+	b.streaming()
+	b.requireStream(b.insert(2))
+	for i := range 150 {
+		b.createConsumer(jetstream.ConsumerConfig{Durable: fmt.Sprint("busy", i), MemoryStorage: true})
+	}
+	b.editStream(func(c *jetstream.StreamConfig) { c.Subjects = append(c.Subjects, "old.>") })
+	b.createConsumer(jetstream.ConsumerConfig{Durable: "unmatched", MemoryStorage: true, FilterSubject: "old.>"})
+	b.requireProblem("consumer_unmatched", "consumer unmatched")
+}
+
 func TestShowAggregateSearchesTheEndOfALargeTable(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
