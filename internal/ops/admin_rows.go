@@ -90,7 +90,7 @@ func (a Admin) retryListed(ctx context.Context, conn *pgx.Conn, ids []string) (r
 			return err
 		})
 		if err != nil {
-			return retried, err
+			return retried, addRetriedRows(err, retried)
 		}
 	}
 	return retried, nil
@@ -105,10 +105,18 @@ func (a Admin) retryAll(ctx context.Context, conn *pgx.Conn) (retried int64, err
 			return err
 		})
 		if err != nil {
-			return retried, err
+			return retried, addRetriedRows(err, retried)
 		}
 	}
 	return retried, nil
+}
+
+// addRetriedRows says how far a retry has come before its error. The statement that has failed may have committed, too.
+func addRetriedRows(err error, retried int64) error {
+	if retried == 0 {
+		return err
+	}
+	return fmt.Errorf("at least %s pending again, and the others are still parked: %w", figure.RowsAre(retried), err)
 }
 
 func (a Admin) tellRetried(n int64) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"time"
 
@@ -14,13 +15,14 @@ import (
 
 // Limits of a request to retry.
 const (
-	retryBody = 64 << 10 // bytes
-	retryRows = 1000     // ids: as many as the function outbox_retry puts into one message
+	retryBody    = 64 << 10         // bytes
+	retryTimeout = 25 * time.Second // below the server's limit for writing an answer
+	retryRows    = 1000             // ids: as many as the function outbox_retry puts into one message
 )
 
 // retryParked sets these rows back to pending, or all that the relay has parked, and returns how many they are.
 func (a Admin) retryParked(ctx context.Context, ids []string, all bool) (retried int64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, parkedLimit)
+	ctx, cancel := context.WithTimeout(ctx, retryTimeout)
 	defer cancel()
 	err = a.use(ctx, nil, func(conn *pgx.Conn) error {
 		if all {
@@ -34,6 +36,9 @@ func (a Admin) retryParked(ctx context.Context, ids []string, all bool) (retried
 		retried, err = a.retryListed(ctx, conn, ids)
 		return err
 	})
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("%w: a request stops after %s, so send it again", err, retryTimeout)
+	}
 	return retried, err
 }
 
@@ -67,11 +72,10 @@ func (s *Server) retry(w http.ResponseWriter, r *http.Request) (any, error) {
 	}
 	retried, err := s.Admin.retryParked(r.Context(), request.IDs, request.All)
 	s.parked.invalidate()
-	if err != nil {
-		return nil, err
+	if err == nil || retried > 0 {
+		s.Log.Info("retrying failed rows, as requested on the status page", "rows", retried)
 	}
-	s.Log.Info("retrying failed rows, as requested on the status page", "rows", retried)
-	return map[string]int64{"retried": retried}, nil
+	return map[string]int64{"retried": retried}, err
 }
 
 // readRetry reads the body. It insists on application/json, which a form of another site can't send, and on

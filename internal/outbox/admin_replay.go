@@ -23,7 +23,7 @@ type Selection struct {
 	IDs           []string // only these
 	After         string   // only ids behind it, in the order of the rows
 	AfterOrder    string   // the value of the order column in the row of After, if the table has that column
-	// NeedsSort says that the id's index doesn't have the order of the rows: see Table.HasIndexInRowOrder.
+	// NeedsSort says that no index has the order of the rows: see Table.HasIndexInRowOrder.
 	NeedsSort bool
 }
 

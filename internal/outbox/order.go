@@ -13,23 +13,32 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
-// hasBuiltInIDs reports whether the built-in trigger gives the ids.
-func (t Table) hasBuiltInIDs() bool {
+// HasBuiltInIDs reports whether the built-in trigger gives the ids.
+func (t Table) HasBuiltInIDs() bool {
 	return !t.Columns.AsIs && t.Columns.Names == nil && cmp.Or(t.Columns.ID, "text") == "text"
 }
 
 // InRowOrder returns an id in SQL such that it sorts as the rows were written. The id's index may sort differently.
 func (t Table) InRowOrder(id string) string {
-	if !t.hasBuiltInIDs() {
+	if !t.HasBuiltInIDs() {
 		return id
 	}
 	return id + ` collate "C"`
 }
 
-// HasIndexInRowOrder reports whether the id's index has the order of InRowOrder. That is true for most collations, and then no sort is needed.
+// HasIndexOn reports whether an index has all rows in the order of a column.
+func (t Table) HasIndexOn(ctx context.Context, conn *pgx.Conn, column string) (bool, error) {
+	exists, err := postgres.Value[bool](ctx, conn, `select exists (select
+		from pg_catalog.pg_index i join pg_catalog.pg_attribute a on a.attrelid = i.indrelid and a.attnum = i.indkey[0]
+		where i.indrelid = $1 and a.attname = $2 and i.indisvalid and i.indpred is null
+			and pg_catalog.pg_index_column_has_property(i.indexrelid, 1, 'orderable'))`, t.Layout.OID, column)
+	return exists, fault.Wrap(err, "read the indexes of %s", t)
+}
+
+// HasIndexInRowOrder reports whether the rows can be read in their order without a sort. For the built-in ids, that depends on the collation.
 func (t Table) HasIndexInRowOrder(ctx context.Context, conn *pgx.Conn) (bool, error) {
-	if !t.hasBuiltInIDs() {
-		return true, nil
+	if !t.HasBuiltInIDs() {
+		return t.HasIndexOn(ctx, conn, cmp.Or(t.Columns.Name("order"), t.Columns.Name("id")))
 	}
 	// The union gives all pairs of a ULID's characters the collation of the column.
 	isSame, err := postgres.Value[bool](ctx, conn, `select array_agg(id order by id) = array_agg(id order by id collate "C")

@@ -37,11 +37,12 @@ func findOrderingColumn(ctx context.Context, conn *pgx.Conn, table outbox.Table)
 	if m := table.Mapping(); m.IsOrderedByID() && !m.Unindexed {
 		return table.Column("id"), nil
 	}
-	return postgres.Value[string](ctx, conn, `select coalesce(min(pg_catalog.quote_ident(a.attname)), '')
-		from pg_catalog.pg_index i join pg_catalog.pg_attribute a on a.attrelid = i.indrelid and a.attnum = i.indkey[0]
-		where i.indrelid = $1 and a.attname = $2 and i.indisvalid and i.indpred is null
-			and pg_catalog.pg_index_column_has_property(i.indexrelid, 1, 'orderable')`,
-		table.Layout.OID, cmp.Or(table.Columns.Name("order"), table.Columns.Name("created_at")))
+	column := cmp.Or(table.Columns.Name("order"), table.Columns.Name("created_at"))
+	hasIndex, err := table.HasIndexOn(ctx, conn, column)
+	if !hasIndex {
+		return "", err
+	}
+	return postgres.Quote(column), nil
 }
 
 // selectLastPages returns a subquery for the pages at the table's end, where new rows go unless vacuum has made room before them.

@@ -131,17 +131,20 @@ func (t Table) Fail(name, where, reasons, versions string) string {
 // Retry returns the statement that does the work of outbox_retry for a table that is used as it is. A function would
 // have to be replaced whenever the mapping changes. $1 is an Argument of at most 1000 ids, and ask is
 // outbox_relay_ask. The results are the number of rows, and the LSN of the request.
+//
+// It has no join, since a plan that expects one row would loop over a thousand for each. IS TRUE has Postgres hash the ids instead.
 func (t Table) Retry(ask string) string {
 	return `with ` + t.LockFirst("first_lock", "pending", "") + `,
 		failed as materialized (select ` + t.ID() + ` as id, ` + t.Key() + ` as key, ` + t.Rank() + ` as at, ` + t.Attempts() + ` as attempts
 			from ` + t.Name + ` e where ` + t.IsAmong("$1") + ` and ` + t.State() + ` = 'failed' order by 2` + t.Lock("pending", "") + `),
 		reset as (` + t.mark("pending", t.IsAmong("array(select id from failed)")) + `),
 		retried as (insert into ` + t.Failures + ` as f (outbox, id, status, retried_at, retried_attempts)
-			select distinct on (id) ` + t.regclass() + `, id, 'pending', now(), attempts + 1 from failed where id in (select id from reset where done) order by id
+			select distinct on (id) ` + t.regclass() + `, id, 'pending', now(), attempts + 1 from failed
+			where (id in (select id from reset where done)) is true order by id
 			on conflict (outbox, id) do update set status = 'pending', retried_at = now(), retried_attempts = excluded.retried_attempts
 				where f.retried_attempts < excluded.retried_attempts -- otherwise another retry came first
-			returning id, retried_attempts)
+			returning id)
 		select count(*), case when count(*) > 0 then ` + ask + `(` + t.regclass() + `, json_build_object('retry',
-			json_agg(json_build_object('id', id, 'attempt', retried_attempts) order by at, key))::text)::text end
-		from retried join (select distinct on (id) * from failed) as once using (id)`
+			json_agg(json_build_object('id', id, 'attempt', attempts + 1) order by at, key))::text)::text end
+		from (select distinct on (id) * from failed) as once where (id in (select id from retried)) is true`
 }

@@ -307,3 +307,13 @@ func TestReplayKilledAtRandomMoments(t *testing.T) {
 	b.requireStatus("published", append(ids, b.insert(1)...))
 	requireLeaves(t, r)
 }
+
+func TestRetryThatFailsSaysHowFarItCame(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	g := setupGuest(t, textbookTable, append(textbookVariables, "STATUS_FAILED=Bad")...)
+	g.migrate()
+	g.publishAndStop(func() { g.exec(`insert into box (meta) select '{"ce-id": "no"}' from generate_series(1, 1500)`) })
+	g.exec(`alter table box add check (id < 1200 or state = 'Bad')`)
+	g.expect(1, "at least 1,000 rows are pending again, and the others are still parked", "retry --all", g.asOwner())
+}
