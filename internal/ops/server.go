@@ -4,7 +4,7 @@
 // What it prints for machines (the JSON of status and doctor, the names of checks, exit codes) is stable.
 // No command and no page shows a secret, and nothing here holds the relay up.
 //
-// The server is in server.go, and access.go decides who may ask it. health.go answers the probes, and tracing.go exports spans.
+// The server is in server.go. access.go decides who may ask it, and server_limits.go how much. health.go answers the probes, and tracing.go exports spans.
 // The files page*.go have the status page and its API. Of those, only page_parked_retry.go changes something, and page_cache.go
 // limits how often the others ask the servers.
 //
@@ -82,6 +82,7 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 		WriteTimeout:      30 * time.Second,
 		IdleTimeout:       time.Minute,
 		MaxHeaderBytes:    16 << 10,
+		ConnState:         new(connectionLimit).track,
 	}
 	// Buffered, so that the shutdown can finish although nobody reads its result.
 	stopped := make(chan error, 1)
@@ -115,10 +116,10 @@ func (s *Server) routes() http.Handler {
 	mux := http.NewServeMux()
 	watches := prometheus.NewRegistry()
 	watches.MustRegister(s.consumers, s.rows)
-	mux.Handle("GET /metrics", promhttp.HandlerFor(prometheus.Gatherers{s.Gatherer, watches}, promhttp.HandlerOpts{}))
+	mux.Handle("GET /metrics", limitRequests(maxScrapes, promhttp.HandlerFor(prometheus.Gatherers{s.Gatherer, watches}, promhttp.HandlerOpts{})))
 	mux.HandleFunc("GET /healthz", s.healthz)
 	mux.HandleFunc("GET /readyz", s.readyz)
-	mux.Handle("/", ownHost(s.Admin.HTTP, s.pageRoutes()))
+	mux.Handle("/", ownHost(s.Admin.HTTP, limitRequests(maxPageRequests, s.pageRoutes())))
 	return guarded(mux)
 }
 
@@ -131,7 +132,7 @@ func (s *Server) pageRoutes() http.Handler {
 	mux.Handle("GET /api/consumers", answering(s.listConsumers))
 	mux.Handle("GET /api/latest", answering(s.listLatest))
 	mux.Handle("GET /api/show", answering(s.search))
-	mux.Handle("POST /api/retry", answering(s.retry))
+	mux.Handle("POST /api/retry", limitRequests(maxRetries, answering(s.retry)))
 	if s.Debug {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)
 		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
