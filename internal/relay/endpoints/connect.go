@@ -2,6 +2,7 @@ package endpoints
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"maps"
@@ -132,6 +133,9 @@ func ExplainConnect(err error) error {
 		f.Remedy = fault.AllowSupportedLogin
 	case class.Is(errclass.LoginRefused):
 		f.Remedy = "check user and password in OUTBOX_POSTGRES_URL, and pg_hba.conf"
+	case errors.As(err, new(x509.HostnameError)):
+		f.Remedy = "the host in OUTBOX_POSTGRES_URL must be one that the server's certificate names. Without sslrootcert, even sslmode=verify-ca checks the host; " +
+			"to check only the CA, set sslrootcert to the file of the CA that has signed that certificate"
 	case class.Is(errclass.ServerUntrusted):
 		f.Remedy = "check sslmode, sslrootcert and the host in OUTBOX_POSTGRES_URL"
 	case class.Is(errclass.CertificateRefused):

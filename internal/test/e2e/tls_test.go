@@ -75,6 +75,10 @@ func TestPostgresByTLS(t *testing.T) {
 	requireEnd(t, b.start(b.by(ca...)), 1, "expired", "OUTBOX_POSTGRES_URL")
 	b.secured(a, "elsewhere", "hostssl all relay 127.0.0.1/32 trust")
 	requireEnd(t, b.start(b.by(ca...)), 1, "elsewhere.example", "the host in OUTBOX_POSTGRES_URL")
+	withSystemRoots := b.with(b.by("sslmode", "verify-ca"))
+	withSystemRoots["SSL_CERT_FILE"] = a.Path("ca.pem")
+	requireEnd(t, testenv.StartRelay(t, withSystemRoots), 1, "even sslmode=verify-ca checks the host")
+	requireLeaves(t, b.streaming(b.by(append(ca, "sslmode", "verify-ca")...)))
 
 	// By client certificate: the role is its common name.
 	b.secured(a, "server", "hostssl all relay 127.0.0.1/32 cert")
