@@ -36,19 +36,21 @@ func (l Limits) AdviseFull() *fault.Error {
 		flags += fmt.Sprintf(" --max-bytes=%d", 2*l.MaxBytes)
 	}
 	command := quote.StreamCommand("edit", l.Stream, flags)
-	return &fault.Error{Remedy: "as a NATS administrator, raise the stream's limits with `" + command + "`, or free space; " + l.AdviseFreeing(), Shell: command}
+	return &fault.Error{Remedy: "as a NATS administrator, raise the stream's limits with `" + command + "`; or " + l.adviseFreeingAs(""), Shell: command}
 }
 
 // AdviseFreeing says what frees space in a stream with this retention.
-func (l Limits) AdviseFreeing() string {
+func (l Limits) AdviseFreeing() string { return l.adviseFreeingAs("as a NATS administrator, ") }
+
+// adviseFreeingAs puts role before a command. It is empty if the caller has already said who acts.
+func (l Limits) adviseFreeingAs(role string) string {
 	if l.FreesOnAck {
 		return "have the consumers acknowledge their messages, and give each subject a consumer"
 	}
-	advice := "acknowledgements free no space under limits retention: as a NATS administrator, " +
-		"remove the messages that no consumer needs, those before sequence N, with `" +
+	advice := role + "free space, which acks don't: remove the messages that no consumer needs, those before sequence N, with `" +
 		quote.StreamCommand("purge", l.Stream, "--seq=N") + "`"
 	if l.DeniesPurge {
-		advice = "acknowledgements free no space under limits retention, and the stream denies a purge: lower its max_age, which also deletes unread messages"
+		advice = role + "free space, which acks don't: the stream denies a purge, so lower its max_age, which also deletes unread messages"
 	}
 	if l.MaxAge > 0 {
 		advice += ", or wait until they are " + formatAge(l.MaxAge) + " old"

@@ -19,7 +19,7 @@ func TestFullStreamAdvice(t *testing.T) {
 	t.Parallel()
 	const (
 		acksHelp = "have the consumers acknowledge"
-		acksDont = "acknowledgements free no space"
+		acksDont = "free space, which acks don't"
 	)
 	for name, c := range map[string]struct {
 		config jetstream.StreamConfig

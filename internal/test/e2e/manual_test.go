@@ -62,7 +62,7 @@ func TestOutputInTheManual(t *testing.T) {
 	g.declareStream(stream)
 	g.exec(insertEvents, 12)
 	relay.WaitLog("publishing is interrupted")
-	relay.WaitLog("acknowledgements free no space")
+	relay.WaitLog("free space, which acks don't")
 	g.requireOutputInPage("troubleshooting.md", "status", g.expect(0, "BLOCKED", "status"))
 }
 

@@ -81,8 +81,9 @@ func TestAdviceInTheSourceNamesWhoRunsIt(t *testing.T) {
 }
 
 // bareCommands are the functions and constants that only have a command or statement. The code that prints it says who runs it.
-var bareCommands = []string{"Command", "CreateIndex", "PublishByHand", "addColumns", "adoptedTableGrants", "builtInTableGrants", "deleteVersionsSQL",
-	"dumpRolesQuery", "edited", "findMissingGrants", "formatSetval", "isGranted", "judgeParked", "migrateFault", "readStream", "statement", "summarizeGrants"}
+var bareCommands = []string{"Command", "CreateIndex", "PublishByHand", "addColumns", "adoptedTableGrants", "adviseFreeingAs", "builtInTableGrants",
+	"deleteVersionsSQL", "dumpRolesQuery", "edited", "findMissingGrants", "formatSetval", "isGranted", "judgeParked", "migrateFault", "readStream",
+	"statement", "summarizeGrants"}
 
 func nameOfUnit(unit ast.Node) string {
 	switch u := unit.(type) {
