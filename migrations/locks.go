@@ -34,7 +34,7 @@ func (m *migration) interruptAutovacuum(ctx context.Context) error {
 		return err
 	}
 	tables, err := postgres.Value[[]string](ctx, m.conn, `select array(select distinct relation::regclass::text from pg_locks
-		where granted and mode = 'ShareUpdateExclusiveLock' and database = `+databaseOID+` and relation in `+postgres.TableTree("to_regclass($1)")+`)`,
+		where granted and mode = 'ShareUpdateExclusiveLock' and database = `+postgres.DatabaseOID+` and relation in `+postgres.TableTree("to_regclass($1)")+`)`,
 		postgres.Quote(m.target.Schema, m.target.Table))
 	if err != nil {
 		return err
@@ -84,7 +84,7 @@ func (m *migration) describeBlockers(ctx context.Context) (string, error) {
 				else format('pid %s (%s)', l.pid, concat_ws(', ', 'role ' || a.usename, nullif(a.application_name, ''), 'since ' || date_trunc('second', a.xact_start))) end
 				|| ' holds ' || l.held as blocker
 		from (select pid, (array_agg(mode || ' on ' || relation::regclass order by mode = 'AccessShareLock', relation, mode))[1] as held
-			from pg_locks where granted and database = (select oid from pg_database where datname = current_database())
+			from pg_locks where granted and database = `+postgres.DatabaseOID+`
 			and relation in (select relid from `+postgres.TableTree("to_regclass($1)")+` as tree
 				union select oid from pg_class where relnamespace = to_regnamespace($2) and relname = any ($3)) group by pid) as l
 		left join pg_stat_activity as a using (pid)

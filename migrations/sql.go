@@ -33,7 +33,7 @@ func (t Target) placeholders() *strings.Replacer {
 		"{table_name}", quoteLiteral(t.Table),
 		"{new_secret}", newSecret,
 		"{emit_signed}", emitSigned,
-		"{database}", databaseOID,
+		"{database}", postgres.DatabaseOID, // too slow for each event, so outbox_relay_readers keeps its value
 		"{live_slots}", liveSlots,
 		"{is_api_role}", postgres.IsAPIRole("acl.grantee", "c"),
 		"{publication_name}", quoteLiteral(t.Publication) + "::name",

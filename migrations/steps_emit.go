@@ -11,9 +11,6 @@ const emitSigned = `pg_logical_emit_message(true, prefix, convert_to(encode(sha2
 // subject to the transaction's snapshot. The view pg_replication_slots would cost a join for each event.
 const liveSlots = `pg_get_replication_slots() where confirmed_flush_lsn is not null and wal_status <> 'lost'`
 
-// databaseOID is an expression that is too slow for each event, so outbox_relay_readers keeps its value.
-const databaseOID = `(select oid from pg_database where datname = current_database())`
-
 // definerSteps grant the owners of the functions that run as their owner the tables that these use. Functions and
 // tables can have different owners. definers is a FROM clause for the functions.
 func (t Target) definerSteps(definers string) (steps []step) {

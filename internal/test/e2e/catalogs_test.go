@@ -107,3 +107,19 @@ func TestQuoteAllIdentifiersChangesNothing(t *testing.T) {
 	}
 	b.requireNothingWrong()
 }
+
+// outbox_emit runs with its owner's privileges, and doctor checks only the relay's.
+func TestEmitNeedsNoPgDatabase(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	b := setupFresh(t)
+	b.forgetFailures()
+	owner := b.slot() + "_owner"
+	b.exec(`create role ` + owner + `; grant all on all tables in schema public to ` + owner + `; grant all on all functions in schema public to ` + owner)
+	b.exec(b.text(`select string_agg(format('alter function %s owner to %I', oid::regprocedure, $1::text), '; ') from pg_proc
+		where pronamespace = 'public'::regnamespace and prosecdef`, owner))
+	b.exec(`revoke select on pg_database from public`)
+	b.streaming()
+	b.emitMany(1)
+	testenv.EventuallyWithin(t, 30*time.Second, "the emitted event", func() bool { return b.last() == 1 })
+}
