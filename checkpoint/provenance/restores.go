@@ -39,7 +39,8 @@ func (r *Record) NoteUndoneUntil(ctx context.Context, lastSequence uint64) error
 	return r.store(ctx, Facts{UndoneUntil: &lastSequence})
 }
 
-// HasUndoneNear reports whether undone events explain why the checkpoint, which is at this sequence, says that the stream has foreign messages.
+// HasUndoneNear reports whether undone events can explain the stream's foreign messages, since their messages look like another
+// publisher's. sequence is that of the checkpoint.
 func (f *Facts) HasUndoneNear(sequence uint64) bool {
 	return f.UndoneUntil != nil && *f.UndoneUntil != 0 && sequence <= *f.UndoneUntil+route.TrustRun && !f.HasRegularPublisher()
 }

@@ -86,6 +86,8 @@ const (
 	AllowSupportedLogin = "in pg_hba.conf, give the role a line with scram-sha-256 or cert, before the line that matches it now"
 	// AvoidPooler is for errors that a session shared with other clients causes.
 	AvoidPooler = "is OUTBOX_POSTGRES_URL that of a connection pooler? The relay needs the server itself"
+	// GrantCatalog is for a withheld table, view or function of pg_catalog.
+	GrantCatalog = "as a superuser, grant this role that object. `outbox-relay doctor` prints the grant for a catalog"
 	// RestartRepeats ends the remedy for an event that waits for its stream.
 	RestartRepeats = "a restart repeats the events that have overtaken the waiting one"
 	// AwaitLockHolder is for a locked table. Ending the transaction could roll back a migration.

@@ -12,8 +12,8 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
-// requiredCatalogs are those without which no relay can start. CheckCatalogs adds those for some kinds of tables. All others serve only
-// to diagnose. TestEachCatalogCanBeWithheld compares this with what a relay does.
+// requiredCatalogs are those that every relay needs to start. CheckCatalogs adds more for some kinds of tables. The relay reads all other
+// catalogs only to diagnose. TestEachCatalogCanBeWithheld compares this with what a relay does.
 var requiredCatalogs = []string{
 	"pg_attrdef", "pg_attribute", "pg_class", "pg_collation", "pg_inherits", "pg_namespace", "pg_partitioned_table", "pg_proc",
 	"pg_publication", "pg_publication_namespace", "pg_publication_rel", "pg_replication_slots", "pg_rewrite", "pg_subscription_rel", "pg_type",

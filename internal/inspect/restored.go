@@ -49,15 +49,15 @@ func FindIDSequence(ctx context.Context, conn *pgx.Conn, t outbox.Table) (adopti
 	return s, fault.Wrap(err, "find the sequence of %s", t)
 }
 
-// CountPending returns the number of the table's pending rows, but at most the limit. Unless createdBy is zero, it leaves out the later
-// rows of a built-in table. In any other, the application's clock may have set the creation time.
-func CountPending(ctx context.Context, conn *pgx.Conn, t outbox.Table, limit int, createdBy time.Time) (int, error) {
+// CountPending returns the number of the table's pending rows, but at most the limit. In a built-in table, it skips the rows
+// that were created after createdUpTo, if that is set. In other tables, the application's clock may have set the creation time.
+func CountPending(ctx context.Context, conn *pgx.Conn, t outbox.Table, limit int, createdUpTo time.Time) (int, error) {
 	m := t.Mapping()
 	condition := m.State() + ` = 'pending'`
 	args := []any{limit}
-	if t.HasBuiltInIDs() && !createdBy.IsZero() {
+	if t.HasBuiltInIDs() && !createdUpTo.IsZero() {
 		condition += ` and ` + m.Time("created_at") + ` <= $2`
-		args = append(args, createdBy)
+		args = append(args, createdUpTo)
 	}
 	count, err := postgres.Value[int](ctx, conn, `select count(*) from (select from `+m.Name+` e where `+condition+` limit $1) as pending`, args...)
 	return count, fault.Wrap(err, "count the pending rows of %s", t)

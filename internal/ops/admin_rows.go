@@ -116,7 +116,7 @@ func addRetriedRows(err error, retried int64) error {
 	if retried == 0 {
 		return err
 	}
-	return fmt.Errorf("at least %s pending again, and the others are still parked: %w", figure.RowsAre(retried), err)
+	return fmt.Errorf("at least %s pending again, and the others may still be parked: %w", figure.RowsAre(retried), err)
 }
 
 func (a Admin) tellRetried(n int64) {

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// listedConsumers bounds the consumers in JSON, on the page and in metrics. The checks judge all.
+	// listedConsumers bounds the consumers in JSON, on the page and in metrics. It doesn't apply to the checks.
 	listedConsumers = 100
 	// printedConsumers bounds the consumers in the text of status.
 	printedConsumers = 10

@@ -37,7 +37,7 @@ func (a Admin) retryParked(ctx context.Context, ids []string, all bool) (retried
 		return err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("%w: a request stops after %s, so send it again", err, retryTimeout)
+		err = fmt.Errorf("%w: the retry has stopped after %s; retry again to continue with the remaining rows", err, retryTimeout)
 	}
 	return retried, err
 }

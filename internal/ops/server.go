@@ -132,7 +132,7 @@ func (s *Server) pageRoutes() http.Handler {
 	mux.Handle("GET /api/consumers", answering(s.listConsumers))
 	mux.Handle("GET /api/latest", answering(s.listLatest))
 	mux.Handle("GET /api/show", answering(s.search))
-	mux.Handle("POST /api/retry", limitRequests(maxRetries, answering(s.retry)))
+	mux.Handle("POST /api/retry", limitRequests(maxRetryRequests, answering(s.retry)))
 	if s.Debug {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)
 		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)

@@ -11,13 +11,13 @@ import (
 
 // These limit the open connections, and the requests that are served at once. Probes have no limit of their own.
 const (
-	maxConnections  = 256
-	maxScrapes      = 8
-	maxPageRequests = 32
-	maxRetries      = 2
+	maxConnections   = 256
+	maxScrapes       = 8
+	maxPageRequests  = 32
+	maxRetryRequests = 2
 )
 
-// limitRequests answers 429 at once while next serves so many requests.
+// limitRequests lets next serve at most limit requests at a time. It answers additional ones with 429.
 func limitRequests(limit int, next http.Handler) http.Handler {
 	slots := make(chan struct{}, limit)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -35,7 +35,7 @@ func limitRequests(limit int, next http.Handler) http.Handler {
 // connectionLimit closes an old connection when one too many is opened. Refusing the new one would lock the probes out.
 type connectionLimit struct {
 	mu sync.Mutex
-	// idle has the connections that wait for a request, and busy the others. Each begins with the one that has been in it longest.
+	// idle has the connections that wait for a request, and busy the others. In both, the oldest entry comes first.
 	idle, busy []net.Conn
 }
 

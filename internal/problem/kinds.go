@@ -204,7 +204,7 @@ var (
 			"was behind took over, compare the consumers' last events with the database: see docs/restoring.md#what-couldnt-be-checked. " +
 			"In both cases, then run " + fault.AcceptGaps})
 	OutboxUnread = declare(Kind{Name: "outbox_unread", Effect: Notice,
-		Message: "the publication has another outbox, which no relay publishes", Ended: "the publication no longer has an outbox without a relay",
+		Message: "the publication has another outbox table, and no relay reads that table", Ended: "the publication no longer has an outbox without a relay",
 		Remedy: "set OUTBOX_TABLE to the outbox that the application writes to, or start that outbox's relay"})
 	SweepLate = declare(Kind{Name: "sweep_late", Effect: Notice,
 		Message: "the sweep is slow: rows that fall due or are pending again are published late", Ended: "the sweep is on time again",

@@ -42,20 +42,20 @@ func (l Limits) AdviseFull() *fault.Error {
 // AdviseFreeing says what frees space in a stream with this retention.
 func (l Limits) AdviseFreeing() string { return l.adviseFreeingAs("as a NATS administrator, ") }
 
-// adviseFreeingAs puts role before a command. It is empty if the caller has already said who acts.
-func (l Limits) adviseFreeingAs(role string) string {
+// adviseFreeingAs begins with prefix, which says who must act. Pass an empty one if that was said already.
+func (l Limits) adviseFreeingAs(prefix string) string {
 	if l.FreesOnAck {
 		return "have the consumers acknowledge their messages, and give each subject a consumer"
 	}
-	advice := role + "free space, which acks don't: remove the messages that no consumer needs, those before sequence N, with `" +
+	advice := prefix + "remove the messages that no consumer needs, those before sequence N, with `" +
 		quote.StreamCommand("purge", l.Stream, "--seq=N") + "`"
 	if l.DeniesPurge {
-		advice = role + "free space, which acks don't: the stream denies a purge, so lower its max_age, which also deletes unread messages"
+		advice = prefix + "since the stream denies a purge, lower its max_age, which also deletes unread messages"
 	}
 	if l.MaxAge > 0 {
 		advice += ", or wait until they are " + formatAge(l.MaxAge) + " old"
 	}
-	return advice
+	return advice + ". Acks free no space in this stream"
 }
 
 // formatAge writes a limit of several whole days as "30 days" instead of "720h0m0s".

@@ -9,8 +9,8 @@ import (
 	"outbox-relay/sink/route"
 )
 
-// SubjectCounts says how many of a stream's messages match some filters. It goes through the subjects only once for each filter that has
-// a wildcard. It is not safe for concurrent use.
+// SubjectCounts says how many of a stream's messages match some filters. It scans the subjects at most once for each list of filters.
+// It is not safe for concurrent use.
 type SubjectCounts struct {
 	bySubject map[string]uint64
 	byFilters map[string]uint64
@@ -67,8 +67,8 @@ func (c Consumer) DeliveryOf(m *Message, subjects *SubjectCounts) Delivery {
 		d.Text = "passed: the consumer may have started after this message"
 	case c.hasSkippedMessages(subjects):
 		d.State = "passed"
-		d.Text = fmt.Sprintf("passed: it has had %d deliveries for the %d messages up to its position, and NATS doesn't record for which",
-			c.info.Delivered.Consumer, c.countPassed(subjects))
+		d.Text = fmt.Sprintf("passed: the consumer has passed %d messages with only %d deliveries. NATS doesn't record whether it got this one",
+			c.countPassed(subjects), c.info.Delivered.Consumer)
 	case c.info.Config.AckPolicy == jetstream.AckNonePolicy:
 		d.State = "delivered"
 		d.Text = "delivered; the consumer sends no acks"

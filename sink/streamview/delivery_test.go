@@ -15,7 +15,7 @@ func describeConsumer(filter string, deliveries uint64) Consumer {
 
 func TestDeliverySaysOnlyWhatTheCountsShow(t *testing.T) {
 	subjects := NewSubjectCounts(map[string]uint64{"a.x": 4, "a.y": 1, "b.x": 5})
-	for deliveries, want := range map[uint64]string{5: "acknowledged", 7: "acknowledged", 3: "passed: it has had 3 deliveries for the 5 messages"} {
+	for deliveries, want := range map[uint64]string{5: "acknowledged", 7: "acknowledged", 3: "passed: the consumer has passed 5 messages with only 3 deliveries"} {
 		got := describeConsumer("a.*", deliveries).DeliveryOf(&Message{Sequence: 2}, subjects).Text
 		if !strings.HasPrefix(got, want) || strings.Contains(got, "skipped") {
 			t.Errorf("after %d deliveries: %q, want %q", deliveries, got, want)

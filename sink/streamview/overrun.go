@@ -77,9 +77,9 @@ func findRemovingLimit(info jetstream.StreamInfo, hasLostMessages bool) Limit {
 		if config.Discard == jetstream.DiscardOld {
 			return limit > 0 && used >= uint64(limit-limit/10)
 		}
-		// A stream with the discard policy "new" removes messages only when somebody lowers its limit. Afterwards it is full. But so
-		// is one that has filled after a purge, so only a consumer's loss counts as evidence. Messages differ in size, so the stream
-		// counts as full if two average ones wouldn't fit.
+		// A stream with the discard policy "new" removes messages only when somebody lowers its limit. Afterwards it is full. A
+		// stream that fills up after a purge looks the same. We therefore blame the limit only if the consumer has lost messages.
+		// Messages differ in size, so the stream counts as full if two average ones wouldn't fit.
 		return limit > 0 && hasRemoved && hasLostMessages && used+2*perMessage > uint64(limit)
 	}
 	switch {

@@ -25,7 +25,7 @@ var consumerChecks = []*Check{
 		judge: withEachConsumer(describeUnmatched)},
 }
 
-var errTooManyConsumers = fmt.Errorf("only the first %d consumers of a stream are checked", streamview.MaxConsumers)
+var errTooManyConsumers = fmt.Errorf("the relay checks at most %d consumers of a stream", streamview.MaxConsumers)
 
 // withEachConsumer returns a judge of the consumers. describe returns nil for one without that problem.
 // If only some streams fail, the findings of the others are still reported.
@@ -49,7 +49,8 @@ func withEachConsumer(describe func(c streamview.Consumer, name string) *fault.E
 			unread.Remedy = "allow the user CONSUMER.LIST and STREAM.MSG.GET for each stream that gets events"
 		}
 		if errors.Is(err, errTooManyConsumers) {
-			unread.Remedy = "as a NATS administrator, delete the unused ones, or watch the others with `nats consumer report`"
+			unread.What = "some consumers were not checked: " + err.Error()
+			unread.Remedy = "as a NATS administrator, delete unused consumers, or watch the unchecked ones with `nats consumer report`"
 		}
 		result := reportAs(Skipped, problem.NotChecked, unread)
 		if len(found) > 0 {

@@ -15,7 +15,7 @@ import (
 
 // Consumers are the durable consumers of our streams, except consumers that read only other publishers' subjects.
 type Consumers struct {
-	// Listed has them all, in the order of streamview.SortConsumers.
+	// Listed has every consumer that was read, in the order of streamview.SortConsumers.
 	Listed []streamview.Consumer
 	// Streams are those whose consumers were asked for.
 	Streams []string

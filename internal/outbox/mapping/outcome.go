@@ -132,7 +132,8 @@ func (t Table) Fail(name, where, reasons, versions string) string {
 // have to be replaced whenever the mapping changes. $1 is an Argument of at most 1000 ids, and ask is
 // outbox_relay_ask. The results are the number of rows, and the LSN of the request.
 //
-// It has no join, since a plan that expects one row would loop over a thousand for each. IS TRUE has Postgres hash the ids instead.
+// The statement avoids joins. If the planner expects one row, it picks a nested loop, which compares 1000 by 1000 ids. IS TRUE makes
+// it use a hash table instead.
 func (t Table) Retry(ask string) string {
 	return `with ` + t.LockFirst("first_lock", "pending", "") + `,
 		failed as materialized (select ` + t.ID() + ` as id, ` + t.Key() + ` as key, ` + t.Rank() + ` as at, ` + t.Attempts() + ` as attempts

@@ -21,7 +21,7 @@ import (
 func WithGrantHint(err error) error {
 	var connect *pgconn.ConnectError
 	if postgres.IsCatalogDenied(err) && !errors.As(err, &connect) {
-		return fmt.Errorf("%w: as a superuser, grant this role that object. `outbox-relay doctor` prints the grant for a catalog", err)
+		return fmt.Errorf("%w: %s", err, fault.GrantCatalog)
 	}
 	var pgErr *pgconn.PgError
 	if errors.As(err, &pgErr) && pgErr.Where != "" {

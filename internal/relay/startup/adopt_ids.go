@@ -43,10 +43,11 @@ func (u *idUsage) add(tables outbox.Table, ids []string) {
 }
 
 func (a *Adoption) readCounters(ctx context.Context, used idUsage) (counters []adoption.Counter, _ error) {
+	d := newDiagnosis(a.conns)
 	for _, table := range a.conns.DB.Table.All() {
 		name := table.String()
 		var sequence adoption.Sequence
-		_, err := newDiagnosis(a.conns).read(ctx, table, func() (err error) {
+		_, err := d.read(ctx, table, func() (err error) {
 			sequence, err = inspect.FindIDSequence(ctx, a.conns.DB.SQL, table)
 			return err
 		})

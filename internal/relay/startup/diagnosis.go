@@ -12,10 +12,10 @@ import (
 	"outbox-relay/internal/relay/endpoints"
 )
 
-// diagnosis runs queries that only look for lost events. A table that can't be read costs its own finding, and no more.
+// diagnosis runs queries that only look for lost events. If Postgres refuses to read a table, the relay skips that check.
 type diagnosis struct {
 	conns *endpoints.Conns
-	// deadline ends the wait for locks, for all tables together.
+	// deadline is when all reads of this diagnosis stop waiting for locks.
 	deadline time.Time
 }
 

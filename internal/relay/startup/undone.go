@@ -36,14 +36,14 @@ func (l lineage) findUndone(ctx context.Context, e *endpoints.Conns, messages []
 	_, hasRow := rows.Found[checkpointMessage.ID]
 	l.HasRowForEachEvent = hasRow && !l.hasEmitted && !e.DB.Table.Columns.FollowsRows && !e.DB.Tables.Change().Messages
 	if consumed := restore.CountGone(suspects); consumed > 0 && l.HasRowForEachEvent {
-		rows.Pending, err = d.countPending(ctx, consumed, l.findLastSurvivingTime(ctx, e))
+		rows.Pending, err = d.countPending(ctx, consumed, l.findRestartTime(ctx, e))
 	}
 	return l.FindUndone(messages, rows), err
 }
 
-// findLastSurvivingTime returns a time after which no row was created that a relay can have published, or the zero time if none is known.
-// That is when Postgres started or was promoted, if no relay has run since.
-func (l lineage) findLastSurvivingTime(ctx context.Context, e *endpoints.Conns) time.Time {
+// findRestartTime returns when Postgres started or was promoted, if no relay has run since. Otherwise it returns the zero time.
+// No relay can have published a row that was created after that time.
+func (l lineage) findRestartTime(ctx context.Context, e *endpoints.Conns) time.Time {
 	if !l.HasRestarted && l.Timeline == l.Checkpoint.Timeline {
 		return time.Time{}
 	}
@@ -55,9 +55,9 @@ func (l lineage) findLastSurvivingTime(ctx context.Context, e *endpoints.Conns) 
 	return last
 }
 
-// countPending counts the pending rows of all tables, up to a limit. It leaves out those that are known to be newer than createdBy. The
+// countPending counts the pending rows of all tables, up to a limit. It leaves out those that are known to be newer than createdUpTo. The
 // result is nil if a table can't be read. It is also nil during a replay or retry, whose messages belong to rows that aren't pending.
-func (d diagnosis) countPending(ctx context.Context, limit int, createdBy time.Time) (*int, error) {
+func (d diagnosis) countPending(ctx context.Context, limit int, createdUpTo time.Time) (*int, error) {
 	db := d.conns.DB
 	batch, err := db.Store.Batch(ctx)
 	if err != nil || len(batch.Left()) > 0 {
@@ -66,7 +66,7 @@ func (d diagnosis) countPending(ctx context.Context, limit int, createdBy time.T
 	total := 0
 	for _, table := range db.Table.All() {
 		isRead, err := d.read(ctx, table, func() error {
-			count, err := inspect.CountPending(ctx, db.SQL, table, limit, createdBy)
+			count, err := inspect.CountPending(ctx, db.SQL, table, limit, createdUpTo)
 			total += count
 			return err
 		})

@@ -19,7 +19,7 @@ func TestFullStreamAdvice(t *testing.T) {
 	t.Parallel()
 	const (
 		acksHelp = "have the consumers acknowledge"
-		acksDont = "free space, which acks don't"
+		acksDont = "Acks free no space"
 	)
 	for name, c := range map[string]struct {
 		config jetstream.StreamConfig

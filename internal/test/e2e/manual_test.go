@@ -62,7 +62,7 @@ func TestOutputInTheManual(t *testing.T) {
 	g.declareStream(stream)
 	g.exec(insertEvents, 12)
 	relay.WaitLog("publishing is interrupted")
-	relay.WaitLog("free space, which acks don't")
+	relay.WaitLog("Acks free no space")
 	g.requireOutputInPage("troubleshooting.md", "status", g.expect(0, "BLOCKED", "status"))
 }
 

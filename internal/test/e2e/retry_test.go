@@ -315,5 +315,5 @@ func TestRetryThatFailsSaysHowFarItCame(t *testing.T) {
 	g.migrate()
 	g.publishAndStop(func() { g.exec(`insert into box (meta) select '{"ce-id": "no"}' from generate_series(1, 1500)`) })
 	g.exec(`alter table box add check (id < 1200 or state = 'Bad')`)
-	g.expect(1, "at least 1,000 rows are pending again, and the others are still parked", "retry --all", g.asOwner())
+	g.expect(1, "at least 1,000 rows are pending again, and the others may still be parked", "retry --all", g.asOwner())
 }
