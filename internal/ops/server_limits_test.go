@@ -90,7 +90,7 @@ func TestRetriesAreLimited(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.requireRefusalsBeyond(2, requests, func() { _ = owner.Close(t.Context()) }, func() int {
-			status, _ := s.post(`{"all": true}`)
+			status, _ := s.post(`{"all": true}`, "Authorization: Bearer "+token)
 			return status
 		})
 	}
