@@ -67,7 +67,7 @@ func (c Consumer) DeliveryOf(m *Message, subjects *SubjectCounts) Delivery {
 		d.Text = "passed: the consumer may have started after this message"
 	case c.hasSkippedMessages(subjects):
 		d.State = "passed"
-		d.Text = fmt.Sprintf("passed: the consumer has passed %d messages with only %d deliveries. NATS doesn't record whether it got this one",
+		d.Text = fmt.Sprintf("passed: the consumer has passed %d messages with only %d deliveries. NATS keeps no record of whether it got this one",
 			c.countPassed(subjects), c.info.Delivered.Consumer)
 	case c.info.Config.AckPolicy == jetstream.AckNonePolicy:
 		d.State = "delivered"
