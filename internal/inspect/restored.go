@@ -85,7 +85,7 @@ func SummarizePending(ctx context.Context, conn *pgx.Conn, t outbox.Table, publi
 	created := `case when ` + mapping.IsTimeSet(m.Time("created_at"), false) + ` then ` + m.Time("created_at") + `::timestamptz end`
 	order := created
 	if HasIntegerIDs(t) {
-		order = m.Key()
+		order = "e." + t.Column("id") // m.Key() can be text, in which 10 comes before 9
 	}
 	aggregate := "min"
 	if afterAll {

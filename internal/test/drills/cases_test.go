@@ -177,3 +177,14 @@ func TestDropFreesACopyInTheSameCluster(t *testing.T) {
 		t.Error(output)
 	}
 }
+
+// With this seed, the published ids end at 15, and the others begin at 16. As text, 9 is higher than them all.
+func TestMoveComparesSerialIDsAsNumbers(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	d := newDrill(t, parseScenario(t, "pg_upgrade,keep,recent-messages,no-backfill,serial,killed-adopt,local-time"), 1799186260000000)
+	d.install()
+	d.liveUntilDisaster()
+	d.followManual()
+	d.judge(&tally{counts: map[string]int{}})
+}
