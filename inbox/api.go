@@ -131,7 +131,8 @@ func (a streamAPI) answer(messages []core.Message, answer []byte) {
 }
 
 func toState(info *jetstream.ConsumerInfo) core.State {
-	return core.State{Newest: info.Delivered.Stream, Deliveries: info.Delivered.Consumer, Floor: info.AckFloor.Stream, Unacknowledged: info.NumAckPending}
+	return core.State{Newest: info.Delivered.Stream, Deliveries: info.Delivered.Consumer, Floor: info.AckFloor.Stream,
+		DeliveryFloor: info.AckFloor.Consumer, Unacknowledged: info.NumAckPending}
 }
 
 // toMessage reads a delivery. Its reply subject is $JS.ACK.stream.durable.count.sequence.delivery.time.pending. Newer servers can put

@@ -23,6 +23,8 @@ const (
 	maxSteps = 20
 	// stepTimeout limits the transaction of a step, which can have two requests to NATS.
 	stepTimeout = 2*requestTimeout + time.Second
+	// reportPause follows a step "report" that has failed, since each such step can delay a turn.
+	reportPause = time.Minute
 )
 
 // errNotReady rolls back the attempt without the lock.
@@ -36,18 +38,19 @@ type contestError struct{ error }
 
 // planRequest is the argument of inbox_plan.
 type planRequest struct {
-	Consumer   string          `json:"consumer"`
-	Stream     string          `json:"stream"`
-	Durable    string          `json:"durable"`
-	Process    string          `json:"process"`
-	Subjects   []string        `json:"subjects"`
-	From       time.Time       `json:"from,omitzero"`
-	Limits     durableLimits   `json:"limits"`
-	IsStart    bool            `json:"is_start"`
-	Drop       []string        `json:"drop"`
-	Held       int             `json:"held"`
-	Info       json.RawMessage `json:"info"`
-	StreamInfo json.RawMessage `json:"stream_info,omitempty"`
+	Consumer    string          `json:"consumer"`
+	Stream      string          `json:"stream"`
+	Durable     string          `json:"durable"`
+	Process     string          `json:"process"`
+	Subjects    []string        `json:"subjects"`
+	From        time.Time       `json:"from,omitzero"`
+	Limits      durableLimits   `json:"limits"`
+	IsStart     bool            `json:"is_start"`
+	Drop        []string        `json:"drop"`
+	Held        int             `json:"held"`
+	SkipsReport bool            `json:"skips_report"`
+	Info        json.RawMessage `json:"info"`
+	StreamInfo  json.RawMessage `json:"stream_info,omitempty"`
 }
 
 type durableLimits struct {
@@ -69,6 +72,7 @@ type planStep struct {
 	Subjects   []string `json:"subjects"`
 	Unwanted   []string `json:"unwanted"`
 	HasRetries bool     `json:"has_retries"`
+	NewestMark string   `json:"newest_mark"`
 }
 
 // link is what the last successful check has found. Each transaction has the database verify it.
@@ -87,11 +91,10 @@ func (p *process) check(ctx context.Context, check core.Check) {
 		Process:  p.id,
 		Subjects: p.listSubjects(),
 		From:     p.From,
-		// The next batch arrives during this one. Without batches, the limit is 1, which the example inbox of 1.1.0 relies on.
-		Limits:  durableLimits{AckWait: p.timeout() + time.Second, MaxAckPending: max(2*p.Batch-1, 1)},
-		IsStart: check.IsStart,
-		Drop:    check.Drop,
-		Held:    check.Held,
+		Limits:   durableLimits{AckWait: p.timeout() + time.Second, MaxAckPending: p.window()},
+		IsStart:  check.IsStart,
+		Drop:     check.Drop,
+		Held:     check.Held,
 	}
 	durableID := p.link.durableID
 	p.begin(func() func() {
@@ -149,6 +152,7 @@ func (p *process) followPlan(ctx context.Context, request *planRequest) (step pl
 }
 
 func (p *process) readStep(ctx context.Context, tx pgx.Tx, request *planRequest) (step planStep, err error) {
+	request.SkipsReport = time.Now().Before(p.nextReportAt)
 	argument, err := json.Marshal(request)
 	if err != nil {
 		return step, err
@@ -175,6 +179,11 @@ func (p *process) takeLockedStep(ctx context.Context, tx pgx.Tx, request *planRe
 		_, err = p.api.request(ctx, step.API, []byte(step.Body))
 		if errors.Is(err, nats.ErrPermissionViolation) && step.Remedy != "" {
 			err = haltError{fmt.Errorf("%w: %s", err, step.Remedy)}
+		}
+	case "report":
+		if _, err := p.api.request(ctx, step.API, []byte(step.Body)); err != nil {
+			p.nextReportAt = time.Now().Add(reportPause)
+			p.log.Warn("can't write the number of dead letters to the durable consumer's metadata", "error", err)
 		}
 	case "read_stream":
 		request.StreamInfo, err = p.readStream(ctx)
@@ -208,6 +217,10 @@ func (p *process) reportCheck(check core.Check, ready planStep, info *jetstream.
 	if info.Paused {
 		p.logRarely(slog.LevelWarn, "the durable consumer is paused")
 	}
+	if p.Concurrency > 1 && info.Config.MaxAckPending < p.window() {
+		p.logRarely(slog.LevelWarn, "the durable consumer's max_ack_pending is below this process's window, which limits the concurrency: restart this process to reset it",
+			"max_ack_pending", info.Config.MaxAckPending)
+	}
 	byBytes := max(int(maxPullBytes/max(p.api.nc.MaxPayload(), 1)), 1)
 	p.core.Checked(core.View{
 		State:      toState(info),
@@ -215,6 +228,8 @@ func (p *process) reportCheck(check core.Check, ready planStep, info *jetstream.
 		Subjects:   ready.Subjects,
 		Unwanted:   ready.Unwanted,
 		HasRetries: ready.HasRetries,
+		NewestMark: ready.NewestMark,
+		Window:     info.Config.MaxAckPending,
 		MaxPull:    min(maxPullMessages, byBytes, cmp.Or(info.Config.MaxRequestBatch, maxPullMessages)),
 		MaxExpiry:  info.Config.MaxRequestExpires,
 	})

@@ -14,7 +14,13 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-const defaultTimeout = 4 * time.Second
+const (
+	defaultTimeout = 4 * time.Second
+	// defaultGiveUpAfter applies with concurrency.
+	defaultGiveUpAfter = time.Minute
+	// ownConnections is how many connections the lease and the check need, besides those of the handlers.
+	ownConnections = 2
+)
 
 var (
 	natsName   = regexp.MustCompile(`^[^\s.*>/\\]+$`)
@@ -47,8 +53,8 @@ type Consumer struct {
 	// Subjects takes the place of Subject, for several. If two overlap, one must cover the other.
 	Subjects []string
 
-	// Key returns the order key of an event. Later events with the key of a dead letter wait for it, unless that key is empty.
-	// The result must depend only on the event.
+	// Key returns the order key of an event. Events with the same key stay in order at any Concurrency. Later events with the key of a
+	// dead letter wait for it, unless that key is empty. The result must depend only on the event.
 	//
 	// Defaults to the event's source, aggregate type and aggregate id.
 	Key func(Event) string
@@ -84,6 +90,26 @@ type Consumer struct {
 	// It gets at least one event, and at most Batch.
 	DoBatch func(context.Context, pgx.Tx, []Event) error
 
+	// Concurrency is the most transactions at a time. Above 1, only events with the same Key stay in order, and handlers run in
+	// several goroutines. DB must allow two more connections than that.
+	//
+	// Don't raise it while a library of 1.2.0 runs on the same durable consumer: that one could handle events out of order.
+	//
+	// Defaults to 1, which keeps all events in order.
+	Concurrency int
+
+	// Window is the most messages that a process with Concurrency above 1 keeps in memory. While the events of slow or failing keys
+	// fill it, all others wait.
+	//
+	// Defaults to Concurrency × max(16, 2 × Batch).
+	Window int
+
+	// GiveUpAfter is how long an event may keep failing. The library then saves it as a dead letter, and retries it automatically.
+	// Events with other keys go on. While no handler succeeds, the library waits longer before each further dead letter.
+	//
+	// Defaults to a minute with Concurrency above 1. With 1, there is no default limit: a failing event blocks all others.
+	GiveUpAfter time.Duration
+
 	// Schema is the schema that was passed to [Install].
 	//
 	// Defaults to the search path of DB.
@@ -94,12 +120,12 @@ type Consumer struct {
 	// Defaults to [slog.Default].
 	Logger *slog.Logger
 
-	// OnOutcome is called after each attempt at an event, for metrics. Later events wait until it returns. It isn't called for a batch
-	// that has failed, since the events of that batch are tried again at once.
+	// OnOutcome is called after each attempt at an event, for metrics. Calls don't overlap, and later events wait for them.
+	// It isn't called for a batch that has failed, since the events of that batch are tried again at once.
 	OnOutcome func(Outcome)
 }
 
-// Run creates or updates the durable consumer, and handles its events until ctx ends. It then finishes the current transaction, and
+// Run creates or updates the durable consumer, and handles its events until ctx ends. It then finishes the running transactions, and
 // returns nil.
 //
 // Run logs an outage of Postgres or NATS, and waits for its end. If the database has lost the commits of acknowledged events, as after
@@ -136,6 +162,15 @@ func (c *Consumer) validate() error {
 		return fmt.Errorf("the durable consumer's name is %q: set a Name or Durable without spaces, dots, slashes and wildcards", c.durableName())
 	case c.Batch < 0:
 		return fmt.Errorf("the Batch is %d: set a positive number, or 0 for single events", c.Batch)
+	case c.Concurrency < 0:
+		return fmt.Errorf("the Concurrency is %d: set a positive number, or 0 to keep all events in order", c.Concurrency)
+	case c.Concurrency > 1 && c.window() < c.Concurrency:
+		return fmt.Errorf("the Window is %d: set at least the Concurrency of %d, or 0 for the default", c.Window, c.Concurrency)
+	case c.Concurrency > 1 && int(c.DB.Config().MaxConns) < c.Concurrency+ownConnections:
+		return fmt.Errorf("the pool has %d connections, and a Concurrency of %d needs %d: raise pool_max_conns",
+			c.DB.Config().MaxConns, c.Concurrency, c.Concurrency+ownConnections)
+	case c.GiveUpAfter != 0 && c.GiveUpAfter < time.Millisecond:
+		return fmt.Errorf("GiveUpAfter is %s: set a duration such as 5*time.Minute", c.GiveUpAfter)
 	case c.timeout() < time.Millisecond:
 		return fmt.Errorf("the Timeout is %s: set a duration such as 10*time.Second", c.Timeout)
 	}
@@ -162,6 +197,23 @@ func (c *Consumer) Record(ctx context.Context, tx pgx.Tx, e Event) (isNew bool, 
 }
 
 func (c *Consumer) timeout() time.Duration { return cmp.Or(c.Timeout, defaultTimeout) }
+
+// window returns the durable consumer's MaxAckPending. Without concurrency, the next batch arrives during this one. With neither
+// concurrency nor batches, it is 1, which the example inbox of 1.1.0 relies on.
+func (c *Consumer) window() int {
+	if c.Concurrency <= 1 {
+		return max(2*c.Batch-1, 1)
+	}
+	return cmp.Or(c.Window, c.Concurrency*max(2*c.Batch, 16))
+}
+
+// timeLimit returns 0 if there is none.
+func (c *Consumer) timeLimit() time.Duration {
+	if c.Concurrency > 1 {
+		return cmp.Or(c.GiveUpAfter, defaultGiveUpAfter)
+	}
+	return c.GiveUpAfter
+}
 
 func (c *Consumer) durableName() string { return cmp.Or(c.Durable, c.Name) }
 

@@ -11,36 +11,56 @@ import (
 	"outbox-relay/inbox/internal/core"
 )
 
-// saveLetter saves a message in dead_letters, and reports whether its event was new. Without a cause, it is a follower.
-func (p *process) saveLetter(ctx context.Context, tx pgx.Tx, link link, m core.Message, key, cause []byte) (isNew bool, err error) {
-	err = p.callFunction(ctx, tx, &isNew, "inbox_save_letter",
-		p.Name, link.durableID, link.instance, m.Delivery, m.Sequence, m.StoredAt, []byte(m.Subject), formatHeader(m.Header), key, m.Data, cause)
-	return isNew, err
+// listLetterValues returns the arguments of inbox_save_letter. Without a cause, the letter is a follower.
+func (p *process) listLetterValues(link link, m core.Message, key, cause []byte) []any {
+	return []any{p.Name, link.durableID, link.instance, m.Delivery, m.Sequence, m.StoredAt, []byte(m.Subject), formatHeader(m.Header), key, m.Data, cause}
 }
 
-// saveDeadLetter saves the message of the attempt that has just failed.
-func (p *process) saveDeadLetter(ctx context.Context, m core.Message) {
-	link := p.link
-	a := p.failed
+// saveDeadLetter saves the message of an attempt that has just failed. For a failure that may pass, it does so only after the time limit.
+func (p *process) saveDeadLetter(ctx context.Context, save core.Save) {
+	m := save.Message
+	a := p.takeFailed(m.Sequence)
+	var millisSinceSuccess *int64
+	if !p.succeededAt.IsZero() {
+		millisSinceSuccess = new(time.Since(p.succeededAt).Milliseconds())
+	}
+	args := p.listLetterValues(p.link, m, a.keys[0], []byte(a.err.Error()))
+	args = append(args, save.Seen, string(save.Reason), p.timeLimit().Milliseconds(), millisSinceSuccess)
+	mayPass := save.Reason == core.SaveFailing || save.Reason == core.SaveBlocking
 	p.begin(func() func() {
-		var isNew bool
-		err := p.runOwnTransaction(ctx, p.timeout(), func(ctx context.Context, tx pgx.Tx) (err error) {
-			isNew, err = p.saveLetter(ctx, tx, link, m, a.keys[0], []byte(a.err.Error()))
-			return err
+		var result Result
+		err := p.runOwnTransaction(ctx, p.timeout(), func(ctx context.Context, tx pgx.Tx) error {
+			return p.callFunction(ctx, tx, (*string)(&result), "inbox_save_failure", args...)
 		})
+		if err != nil {
+			result = ResultFailed
+		}
+		if err != nil && mayPass {
+			a.err = fmt.Errorf("%w; and that failure can't be recorded: %w", a.err, err)
+		} else if err != nil {
+			a.err = fmt.Errorf("%w; and its dead letter can't be saved: %w", a.err, err)
+		}
 		return func() {
-			switch {
-			case err != nil:
-				p.failed.err = fmt.Errorf("%w; and its dead letter can't be saved: %w", a.err, err)
-			case isNew:
-				p.log.Error("never handled: see the table dead_letters", "event", a.events[0].ID, "subject", m.Subject, "error", a.err)
-				p.reportFailure(ResultDeadLetter, a)
-			default:
-				p.report(Outcome{Result: ResultRepeat, Event: a.events[0], Duration: a.duration})
-			}
-			p.core.Saved(err == nil)
+			p.reportSave(m, a, result, mayPass)
+			p.core.Saved(m.Sequence, result != ResultFailed)
 		}
 	})
+}
+
+func (p *process) reportSave(m core.Message, a attempt, result Result, mayPass bool) {
+	switch {
+	case result == ResultFailed:
+		p.failed[m.Sequence] = a
+	case result == ResultRepeat:
+		p.report(Outcome{Result: ResultRepeat, Event: a.events[0], Duration: a.duration})
+	case mayPass:
+		p.log.Error("an event keeps failing: it is saved in dead_letters, and retried automatically. Later events with its key wait for it",
+			"event", a.events[0].ID, "subject", m.Subject, "error", a.err)
+		p.reportFailure(ResultDeadLetter, a)
+	default:
+		p.log.Error("never handled: see the table dead_letters", "event", a.events[0].ID, "subject", m.Subject, "error", a.err)
+		p.reportFailure(ResultDeadLetter, a)
+	}
 }
 
 // retryDeadLetter makes one attempt at the oldest dead letter whose column retry is true. A failure resets that column.
@@ -51,7 +71,7 @@ func (p *process) retryDeadLetter(ctx context.Context) {
 		isAttempted := letter != nil && *letter != 0
 		err := a.err
 		if isAttempted && err != nil {
-			err = p.queryRow(ctx, nil, "inbox_retry_failed", *letter, []byte(a.err.Error()))
+			err = p.queryRow(ctx, nil, "inbox_reschedule", *letter, []byte(a.err.Error()), classifyFailure(a) == core.Malformed, p.timeLimit() > 0)
 		}
 		return func() {
 			if isAttempted {
@@ -72,7 +92,7 @@ func (p *process) attemptDeadLetter(ctx context.Context, link link) (letter *int
 	t := p.newHandlerTransaction()
 	t.opening.Queue(`select `+p.formatCall("inbox_lock_retry", 4), p.Name, link.durableID, link.instance, link.subjects).
 		QueryRow(func(row pgx.Row) error { return row.Scan(&letter) })
-	a.err = p.runHandlerTransaction(ctx, t, func(ctx context.Context, tx pgx.Tx) error {
+	a.err = p.runHandlerTransaction(ctx, core.RetryJob, t, func(ctx context.Context, tx pgx.Tx) error {
 		if letter == nil || *letter == 0 {
 			return nil
 		}
@@ -88,6 +108,7 @@ func (p *process) attemptDeadLetter(ctx context.Context, link link) (letter *int
 		e.ID = id
 		e.Version = version
 		a.events[0] = e
+		a.hasReachedHandler = a.results[0] == ResultHandled
 		return p.callHandler(ctx, tx, a.listNewEvents())
 	})
 	a.duration = time.Since(began)
@@ -100,6 +121,6 @@ func (p *process) reportRetry(letter int64, a attempt) {
 		p.reportSuccess(a)
 		return
 	}
-	p.log.Error("a dead letter has failed again", "id", letter, "error", a.err)
+	p.log.Error("a dead letter has failed again", "id", letter, "event", a.events[0].ID, "error", a.err)
 	p.reportFailure(ResultDeadLetter, a)
 }

@@ -16,16 +16,19 @@ type fatalError struct{ error }
 func (e fatalError) Unwrap() error { return e.error }
 
 // classifyFailure says how an attempt has ended.
-func classifyFailure(err error) core.Failure {
+func classifyFailure(a attempt) core.Failure {
+	err := a.err
 	switch {
 	case err == nil:
 		return core.None
 	case hasCode(err, codeUnlinked):
 		return core.Unlinked
-	case errors.Is(err, ErrMalformed), hasCode(err, codeUnusableID):
+	case errors.Is(err, ErrMalformed), hasCode(err, codeUnusableID, codeSetAside):
 		return core.Malformed
 	case isRejection(err):
 		return core.Rejected
+	case !a.hasReachedHandler:
+		return core.Unreached
 	}
 	return core.Transient
 }

@@ -16,9 +16,11 @@ type attempt struct {
 	// keys has the result of Consumer.Key for each event. A nil element stands for the default.
 	keys [][]byte
 	// results has that of each event's claim. It is valid only if err is nil.
-	results  []Result
-	duration time.Duration
-	err      error
+	results []Result
+	// hasReachedHandler is true if the handler was called, or if Key has failed.
+	hasReachedHandler bool
+	duration          time.Duration
+	err               error
 }
 
 func newAttempt(events ...Event) attempt {
@@ -26,8 +28,10 @@ func newAttempt(events ...Event) attempt {
 }
 
 // handle claims the events and calls the handler for the new ones, in one transaction.
-func (p *process) handle(ctx context.Context, batch []core.Message) {
+func (p *process) handle(ctx context.Context, action core.Handle) {
 	link := p.link
+	batch := action.Messages
+	job := batch[0].Sequence
 	p.begin(func() func() {
 		events := make([]Event, len(batch))
 		for i, m := range batch {
@@ -36,24 +40,28 @@ func (p *process) handle(ctx context.Context, batch []core.Message) {
 		a := newAttempt(events...)
 		began := time.Now()
 		a.err = p.readKeys(a)
+		a.hasReachedHandler = a.err != nil
 		if a.err == nil {
 			t := p.newHandlerTransaction()
-			p.queueClaim(t.opening, link, batch, a)
-			a.err = p.runHandlerTransaction(ctx, t, func(ctx context.Context, tx pgx.Tx) error {
+			p.queueClaim(t.opening, link, action, a)
+			a.err = p.runHandlerTransaction(ctx, job, t, func(ctx context.Context, tx pgx.Tx) error {
 				if err := p.saveFollowers(ctx, tx, link, batch, a); err != nil {
 					return err
 				}
-				return p.callHandler(ctx, tx, a.listNewEvents())
+				newEvents := a.listNewEvents()
+				a.hasReachedHandler = len(newEvents) > 0
+				return p.callHandler(ctx, tx, newEvents)
 			})
 		}
 		a.duration = time.Since(began)
 		return func() {
-			if a.err == nil {
+			kind := classifyFailure(a)
+			if kind == core.None {
 				p.reportSuccess(a)
-			} else {
-				p.failed = a
+			} else if kind != core.Unlinked {
+				p.failed[job] = a
 			}
-			p.core.Handled(classifyFailure(a.err), a.duration)
+			p.core.Handled(job, kind, a.duration)
 		}
 	})
 }
@@ -71,7 +79,8 @@ func (c *Consumer) readKeys(a attempt) (err error) {
 }
 
 // queueClaim queues the claim of the messages. Its result sets the attempt's results, and the keys of its events.
-func (p *process) queueClaim(statements *pgx.Batch, link link, batch []core.Message, a attempt) {
+func (p *process) queueClaim(statements *pgx.Batch, link link, action core.Handle, a attempt) {
+	batch := action.Messages
 	var newestDelivery uint64
 	sequences := make([]int64, len(batch))
 	times := make([]int64, len(batch))
@@ -84,7 +93,7 @@ func (p *process) queueClaim(statements *pgx.Batch, link link, batch []core.Mess
 		subjects[i] = []byte(m.Subject)
 		headers[i] = formatHeader(m.Header)
 	}
-	args := []any{p.Name, link.durableID, link.instance, newestDelivery, sequences, times, subjects, headers, a.keys}
+	args := []any{p.Name, link.durableID, link.instance, newestDelivery, sequences, times, subjects, headers, a.keys, action.Seen}
 	sql := `select result, source, event_id, version from ` + p.formatCall("inbox_claim_messages", len(args))
 	statements.Queue(sql, args...).Query(func(rows pgx.Rows) error {
 		for i := 0; rows.Next(); i++ {
@@ -103,8 +112,8 @@ func (p *process) saveFollowers(ctx context.Context, tx pgx.Tx, link link, batch
 		if a.results[i] != ResultFollower {
 			continue
 		}
-		isNew, err := p.saveLetter(ctx, tx, link, m, a.keys[i], nil)
-		if err != nil {
+		var isNew bool
+		if err := p.callFunction(ctx, tx, &isNew, "inbox_save_letter", p.listLetterValues(link, m, a.keys[i], nil)...); err != nil {
 			return err
 		}
 		if !isNew {
@@ -125,9 +134,12 @@ func (a attempt) listNewEvents() []Event {
 }
 
 func (p *process) reportSuccess(a attempt) {
+	if a.hasReachedHandler {
+		p.succeededAt = time.Now()
+	}
 	for i, e := range a.events {
 		if a.results[i] == ResultFollower {
-			p.logRarely(slog.LevelWarn, "a dead letter holds later events with its order key, so they are saved in dead_letters, too: retry or delete it to release them")
+			p.logRarely(slog.LevelWarn, "a dead letter holds later events with its order key, so they are saved in dead_letters, too: they are handled after it")
 		}
 		p.report(Outcome{Result: a.results[i], Event: e, Duration: a.duration})
 	}
@@ -135,6 +147,24 @@ func (p *process) reportSuccess(a attempt) {
 
 func (p *process) reportFailure(result Result, a attempt) {
 	p.report(Outcome{Result: result, Event: a.events[0], Err: a.err, Duration: a.duration})
+}
+
+// takeFailed returns a job's failed attempt, and forgets it.
+func (p *process) takeFailed(job uint64) attempt {
+	a := p.failed[job]
+	delete(p.failed, job)
+	return a
+}
+
+func (p *process) reportSplit(split core.Split) {
+	a := p.takeFailed(split.Job)
+	p.log.Info("a batch has failed: trying its events again, beginning with one", "events", len(a.events), "error", a.err)
+}
+
+func (p *process) reportPostponement(postpone core.Postpone) {
+	a := p.takeFailed(postpone.Job)
+	p.log.Warn("not handled yet", "event", a.events[0].ID, "again_in", postpone.Delay, "error", a.err)
+	p.reportFailure(ResultFailed, a)
 }
 
 // offer asks the database about messages of other subjects, up to the first that isn't dropped.
@@ -155,11 +185,11 @@ func (p *process) offer(ctx context.Context, messages []core.Message) {
 			return nil
 		})
 		if err == nil {
-			return func() { p.core.Offered(dropped, verdict) }
+			return func() { p.core.Offered(messages[0].Sequence, dropped, verdict) }
 		}
 		return func() {
 			p.logRarely(slog.LevelWarn, "waiting for Postgres", "error", err)
-			p.core.Offered(0, core.Unknown)
+			p.core.Offered(messages[0].Sequence, 0, core.Unknown)
 		}
 	})
 }

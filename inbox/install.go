@@ -66,6 +66,7 @@ const (
 	codeUndefinedStatement    = "26000"
 	// These are raised by inbox.sql.
 	codeUnusableID = "22I01"
+	codeSetAside   = "22I02"
 	codeUnlinked   = "55I01"
 )
 

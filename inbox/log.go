@@ -37,6 +37,8 @@ func (p *process) explainWait(wait core.Explain) {
 	case core.Silence:
 		// A pull that NATS doesn't permit shows only in the connection's last error.
 		p.logRarely(slog.LevelWarn, "waiting for NATS, which hasn't answered a pull", "last_error", p.api.nc.LastError())
+	case core.FullWindow:
+		p.logRarely(slog.LevelWarn, "all events wait, since failing ones and those behind them fill the window")
 	case core.LostAcks:
 		p.logRarely(slog.LevelWarn, "a message keeps coming after its ack: check that the NATS user may publish to $JS.ACK.>")
 	}

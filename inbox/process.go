@@ -26,6 +26,8 @@ type process struct {
 	// id is the name under which this process holds the lease, and announces its subjects.
 	id   string
 	core *core.Process
+	// nextReportAt is the earliest time for the step "report". Only the check uses it, and checks don't overlap.
+	nextReportAt time.Time
 	// results has functions that Run's goroutine calls. Other goroutines must not call the core, and send such a function instead.
 	results chan func()
 
@@ -36,8 +38,12 @@ type process struct {
 	subscription *nats.Subscription
 	arrivals     chan *nats.Msg
 	reconnects   uint64
-	// failed is the last attempt that has failed.
-	failed attempt
+	// failed has the attempts that have failed, by their jobs' ids, until the core has said what becomes of them.
+	failed map[uint64]attempt
+	// succeededAt is when a handler of this process last succeeded.
+	succeededAt time.Time
+	// hasWarnedOfKeys is true after the warning that an event has no order key.
+	hasWarnedOfKeys bool
 	// checkErr is why the last check has failed.
 	checkErr error
 	// err is the result of Run.
@@ -46,13 +52,15 @@ type process struct {
 }
 
 func newProcess(c *Consumer, js jetstream.JetStream) *process {
+	config := core.Config{Batch: max(c.Batch, 1), Timeout: c.timeout(), Concurrency: max(c.Concurrency, 1), TimeLimit: c.timeLimit()}
 	return &process{
 		Consumer:   c,
 		log:        c.logger(),
 		api:        newStreamAPI(js, c.Stream, c.durableName()),
 		id:         rand.Text(),
-		core:       core.New(core.Config{Batch: max(c.Batch, 1), Timeout: c.timeout()}),
-		results:    make(chan func(), 1),
+		core:       core.New(config),
+		results:    make(chan func(), config.Concurrency),
+		failed:     map[uint64]attempt{},
 		reconnects: js.Conn().Stats().Reconnects,
 		loggedAt:   map[string]time.Time{},
 	}
@@ -114,9 +122,9 @@ func (p *process) perform(ctx context.Context, action core.Action) {
 	case core.EndPull:
 		p.endPull()
 	case core.Handle:
-		p.handle(context.WithoutCancel(ctx), action.Messages)
+		p.handle(context.WithoutCancel(ctx), action)
 	case core.Save:
-		p.saveDeadLetter(context.WithoutCancel(ctx), action.Message)
+		p.saveDeadLetter(context.WithoutCancel(ctx), action)
 	case core.Offer:
 		p.offer(context.WithoutCancel(ctx), action.Messages)
 	case core.Retry:
@@ -130,10 +138,9 @@ func (p *process) perform(ctx context.Context, action core.Action) {
 	case core.GiveBack:
 		p.api.answer(action.Messages, answerNak)
 	case core.Split:
-		p.log.Info("a batch has failed: trying its events again, beginning with one", "events", len(p.failed.events), "error", p.failed.err)
+		p.reportSplit(action)
 	case core.Postpone:
-		p.log.Warn("not handled yet", "event", p.failed.events[0].ID, "again_in", action.Delay, "error", p.failed.err)
-		p.reportFailure(ResultFailed, p.failed)
+		p.reportPostponement(action)
 	case core.Explain:
 		p.explainWait(action)
 	case core.GiveUp:

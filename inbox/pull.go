@@ -50,6 +50,9 @@ func (p *process) receive(msg *nats.Msg) {
 		p.logRarely(slog.LevelWarn, "ignoring a message that isn't from JetStream", "error", err)
 		return
 	}
+	if p.Concurrency > 1 {
+		p.assignLane(&m)
+	}
 	p.core.Received(m)
 }
 

@@ -23,10 +23,10 @@ func (c *Consumer) newHandlerTransaction() transaction {
 }
 
 // runHandlerTransaction is runTransaction for the result of newHandlerTransaction.
-func (p *process) runHandlerTransaction(ctx context.Context, t transaction, work func(context.Context, pgx.Tx) error) error {
+func (p *process) runHandlerTransaction(ctx context.Context, job uint64, t transaction, work func(context.Context, pgx.Tx) error) error {
 	isCommitting := false
 	err := p.runTransaction(ctx, t, func(ctx context.Context, tx pgx.Tx) error {
-		defer p.watchOverdue()()
+		defer p.watchOverdue(job)()
 		err := work(ctx, tx)
 		isCommitting = err == nil
 		return err
@@ -38,12 +38,12 @@ func (p *process) runHandlerTransaction(ctx context.Context, t transaction, work
 }
 
 // watchOverdue tells the core if work outlasts its timeout. The work must call stop when it ends.
-func (p *process) watchOverdue() (stop func()) {
+func (p *process) watchOverdue(job uint64) (stop func()) {
 	reported := make(chan struct{})
 	timer := time.AfterFunc(p.timeout()+time.Second, func() {
 		defer close(reported)
-		p.log.Error("the handler still runs after its timeout, and this process handles no other event: it must return when its context ends")
-		p.results <- p.core.Overdue
+		p.log.Error("the handler still runs after its timeout, and later events wait for it: it must return when its context ends")
+		p.results <- func() { p.core.Overdue(job) }
 	})
 	return func() {
 		if !timer.Stop() {

@@ -142,7 +142,13 @@ class StreamAPI {
  * @returns {State}
  */
 function toState(info) {
-  return { newest: info.delivered.stream_seq, deliveries: info.delivered.consumer_seq, floor: info.ack_floor.stream_seq, unacknowledged: info.num_ack_pending }
+  return {
+    newest: info.delivered.stream_seq,
+    deliveries: info.delivered.consumer_seq,
+    floor: info.ack_floor.stream_seq,
+    deliveryFloor: info.ack_floor.consumer_seq,
+    unacknowledged: info.num_ack_pending,
+  }
 }
 
 exports.consumerNotFound = consumerNotFound

@@ -14,6 +14,8 @@ const { checkSQL } = require('./install.js')
 const maxSteps = 20
 // Limits the transaction of a step, which can have two requests to NATS.
 const stepTimeoutMillis = 2 * requestTimeoutMillis + 1000
+// Follows a step "report" that has failed, since each such step can delay a turn.
+const reportPauseMillis = 60_000
 
 // HaltError says why no event may be handled until an operator decides.
 class HaltError extends Error {}
@@ -30,6 +32,7 @@ class Planner {
   #database
   #api
   #log
+  #health
   // The JSON of inbox_plan's argument, without its closing brace and the infos.
   #request
   // The JSON of the two infos.
@@ -37,17 +40,17 @@ class Planner {
   #streamInfo = ''
 
   /**
-   * @param {{ settings: Settings<T>, database: Database<T>, api: StreamAPI, log: Log, id: string }} process
+   * @param {{ settings: Settings<T>, database: Database<T>, api: StreamAPI, log: Log, id: string, health: { nextAt: number } }} process
    * @param {Check} check
    */
-  constructor({ settings, database, api, log, id }, { isStart, drop, held }) {
+  constructor({ settings, database, api, log, id, health }, { isStart, drop, held }) {
     this.#settings = settings
     this.#database = database
     this.#api = api
     this.#log = log
+    this.#health = health
     const { name, stream, from } = settings.inbox
-    // The next batch arrives during this one. Without batches, the limit is 1, which the example inbox of 1.1.0 relies on.
-    const limits = { ack_wait: (settings.timeoutMillis + 1000) * nanosPerMilli, max_ack_pending: 2 * settings.batch - 1 }
+    const limits = { ack_wait: (settings.timeoutMillis + 1000) * nanosPerMilli, max_ack_pending: settings.window }
     const request = { consumer: name, stream, durable: settings.durable, process: id, subjects: settings.subjects, from, limits, is_start: isStart, drop, held }
     this.#request = JSON.stringify(request).slice(0, -1)
   }
@@ -76,8 +79,9 @@ class Planner {
    */
   async #readStep(tx) {
     const streamInfo = this.#streamInfo && `, "stream_info": ${this.#streamInfo}`
+    const skipsReport = performance.now() < this.#health.nextAt
     /** @type {string} */
-    const step = await this.#database.call(tx, 'inbox_plan', [`${this.#request}, "info": ${this.#info}${streamInfo}}`])
+    const step = await this.#database.call(tx, 'inbox_plan', [`${this.#request}, "skips_report": ${skipsReport}, "info": ${this.#info}${streamInfo}}`])
     return JSON.parse(step)
   }
 
@@ -89,6 +93,12 @@ class Planner {
     if (step.step === 'missing') throw new NatsError('consumer not found', { code: consumerNotFound })
     if (step.step === 'fail') throw new FatalError(step.reason)
     if (step.step === 'read_stream') this.#streamInfo = await this.#readStream()
+    if (step.step === 'report') {
+      await this.#api.request(step.api, step.body).catch((/** @type {unknown} */ err) => {
+        this.#health.nextAt = performance.now() + reportPauseMillis
+        this.#log.write('warn', "can't write the number of dead letters to the durable consumer's metadata", { error: describeError(err) })
+      })
+    }
     if (step.step === 'request') {
       await this.#api.request(step.api, step.body).catch((/** @type {unknown} */ err) => {
         throw step.remedy && isDenied(err) ? new HaltError(`${describeError(err)}: ${step.remedy}`) : err

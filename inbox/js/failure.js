@@ -9,6 +9,7 @@ class FatalError extends Error {}
 
 // These SQLSTATEs are raised by inbox.sql.
 const unusableID = '22I01'
+const setAside = '22I02'
 const unlinked = '55I01'
 
 /**
@@ -50,7 +51,7 @@ function hasCode(err, ...codes) {
  */
 function classifyFailure(err) {
   if (hasCode(err, unlinked)) return 'unlinked'
-  if (listCauses(err).some((cause) => cause instanceof Malformed) || hasCode(err, unusableID)) return 'malformed'
+  if (listCauses(err).some((cause) => cause instanceof Malformed) || hasCode(err, unusableID, setAside)) return 'malformed'
   return isRejection(err) ? 'rejected' : 'transient'
 }
 

@@ -1,16 +1,15 @@
 /** @import { PoolClient } from 'pg' */
 /** @import { Core } from './core/process.js' */
-/** @import { Message, Verdict } from './core/types.js' */
+/** @import { Handle, Message, Postpone, Save, Verdict } from './core/types.js' */
 /** @import { Attempt, Claim, Item, Link, Report } from './internal.js' */
 /** @import { Log } from './log.js' */
 /** @import { Settings } from './settings.js' */
 /** @import { Database } from './transaction.js' */
-/** @import { Event, Outcome } from './types.js' */
-const { classifyFailure, describeError, Malformed } = require('./failure.js')
+/** @import { Outcome } from './types.js' */
+const { classifyFailure, describeError } = require('./failure.js')
 const { guardTransaction } = require('./guard.js')
-const { newEvent } = require('./message.js')
-
-const textDecoder = new TextDecoder()
+const { readKey } = require('./lanes.js')
+const { decodeEvent, newEvent } = require('./message.js')
 
 /**
  * Handler runs the transactions: for messages from the stream, and for dead letters. Each returns the report of its result.
@@ -22,12 +21,15 @@ class Handler {
   #log
   #core
   /**
-   * The last attempt that has failed.
-   * @type {Attempt}
+   * The attempts that have failed, by their jobs' ids, until the core has said what becomes of them.
+   * @type {Map<number, Attempt>}
    */
-  #failed = { items: [], durationMillis: 0, hasFailed: true }
-  // Why the dead letter of that attempt can't be saved, or an empty string.
-  #saveError = ''
+  #failed = new Map()
+  /**
+   * When a handler of this process last succeeded.
+   * @type {number | undefined}
+   */
+  #succeededAt
 
   /** @param {{ settings: Settings<T>, database: Database<T>, log: Log, core: Core }} process */
   constructor({ settings, database, log, core }) {
@@ -40,45 +42,49 @@ class Handler {
   /**
    * Claims the events and calls the handler for the new ones, in one transaction.
    * @param {Link} link
-   * @param {Message[]} batch
+   * @param {Handle} action
    * @returns {Promise<Report>}
    */
-  async handle(link, batch) {
+  async handle(link, action) {
+    const job = action.messages[0].sequence
     /** @type {Item[]} */
-    const items = batch.map(({ subject, headers, payload }) => ({ event: newEvent(subject, headers), payload, key: null }))
-    const attempt = await measureAttempt(items, async () => {
-      this.#readKeys(items)
+    const items = action.messages.map(({ subject, headers, payload }) => ({ event: newEvent(subject, headers), payload, key: null }))
+    const attempt = await measureAttempt(items, async (attempt) => {
+      this.#readKeys(attempt)
       await this.#database.runHandlerTransaction(async (tx) => {
-        await this.#claim(tx, link, batch, items)
-        await this.#callHandler(tx, items)
+        await this.#claim(tx, link, action, items)
+        await this.#callHandler(tx, attempt)
       })
     })
     return () => {
-      if (attempt.hasFailed) {
-        this.#failed = attempt
-        this.#saveError = ''
-      } else {
-        this.#reportSuccess(attempt)
-      }
-      this.#core.work.handled(attempt.hasFailed ? classifyFailure(attempt.error) : 'ok', attempt.durationMillis)
+      const kind = classifyAttempt(attempt)
+      if (kind === 'ok') this.#reportSuccess(attempt)
+      else if (kind !== 'unlinked') this.#failed.set(job, attempt)
+      this.#core.work.handled(job, kind, attempt.durationMillis)
     }
   }
 
-  /** @param {Item[]} items */
-  #readKeys(items) {
-    const { key } = this.#settings.inbox
-    if (!key) return
-    for (const item of items) item.key = Buffer.from(String(key(this.#decode(item)) ?? ''))
+  /** @param {Attempt} attempt */
+  #readKeys(attempt) {
+    try {
+      for (const item of attempt.items) {
+        const key = readKey(this.#settings.inbox, item)
+        item.key = key === undefined ? null : Buffer.from(key)
+      }
+    } catch (err) {
+      attempt.hasReachedHandler = true
+      throw err
+    }
   }
 
   /**
    * Sets the results and keys of the items, and saves the followers among them.
    * @param {PoolClient} tx
    * @param {Link} link
-   * @param {Message[]} batch
+   * @param {Handle} action
    * @param {Item[]} items
    */
-  async #claim(tx, link, batch, items) {
+  async #claim(tx, link, { messages: batch, seen }, items) {
     /** @type {Claim[]} */
     const claims = await this.#database.readRows(tx, 'inbox_claim_messages', [
       ...this.#listLinkValues(link),
@@ -88,21 +94,25 @@ class Handler {
       batch.map(({ subject }) => Buffer.from(subject)),
       batch.map(({ headers }) => headers),
       items.map(({ key }) => key),
+      seen,
     ])
     for (const [i, item] of items.entries()) {
       applyClaim(item, claims[i])
-      if (item.result === 'follower' && !await this.#saveLetter(tx, link, batch[i], item.key, null)) item.result = 'repeat'
+      if (item.result !== 'follower') continue
+      if (!await this.#database.call(tx, 'inbox_save_letter', this.#listLetterValues(link, batch[i], item.key, null))) item.result = 'repeat'
     }
   }
 
   /**
    * @param {PoolClient} client
-   * @param {Item[]} items
+   * @param {Attempt} attempt
    */
-  async #callHandler(client, items) {
+  async #callHandler(client, attempt) {
     const { inbox } = this.#settings
-    const events = items.filter(({ result }) => result === 'handled').map((item) => this.#decode(item))
-    if (events.length === 0) return
+    const items = attempt.items.filter(({ result }) => result === 'handled')
+    if (items.length === 0) return
+    attempt.hasReachedHandler = true
+    const events = items.map((item) => decodeEvent(inbox, item))
     await guardTransaction(client, async (tx) => {
       if (inbox.handleBatch) return inbox.handleBatch(tx, events)
       for (const event of events) await inbox.handle?.(tx, event)
@@ -110,53 +120,46 @@ class Handler {
   }
 
   /**
-   * @param {Item} item
-   * @returns {Event<T>}
-   */
-  #decode({ event, payload }) {
-    const { decode } = this.#settings.inbox
-    try {
-      return { ...event, data: decode ? decode(payload, event) : JSON.parse(textDecoder.decode(payload)) }
-    } catch (err) {
-      throw new Malformed(describeError(err))
-    }
-  }
-
-  /**
-   * Saves a message in dead_letters, and reports whether its event was new. Without a cause, it is a follower.
-   * @param {PoolClient} tx
+   * Returns the arguments of inbox_save_letter. Without a cause, the letter is a follower.
    * @param {Link} link
    * @param {Message} message
    * @param {Buffer | null} key
    * @param {Buffer | null} cause
-   * @returns {Promise<boolean>}
    */
-  #saveLetter(tx, link, message, key, cause) {
-    return this.#database.call(tx, 'inbox_save_letter', [...this.#listLinkValues(link), ...listMessageValues(message), key, message.payload, cause])
+  #listLetterValues(link, message, key, cause) {
+    return [...this.#listLinkValues(link), ...listMessageValues(message), key, message.payload, cause]
   }
 
   /**
-   * Saves the message of the attempt that has just failed.
+   * Saves the message of an attempt that has just failed. For a failure that may pass, it does so only after the time limit.
    * @param {Link} link
-   * @param {Message} message
+   * @param {Save} save
    * @returns {Promise<Report>}
    */
-  async saveDeadLetter(link, message) {
-    const attempt = this.#failed
+  async saveDeadLetter(link, { message, reason, seen }) {
+    const attempt = this.#takeFailed(message.sequence)
     const [{ event, key }] = attempt.items
     const error = describeError(attempt.error)
+    const millisSinceSuccess = this.#succeededAt === undefined ? null : Math.round(performance.now() - this.#succeededAt)
+    const values = [...this.#listLetterValues(link, message, key, Buffer.from(error)), seen, reason, this.#settings.timeLimitMillis, millisSinceSuccess]
+    /** @type {Outcome['result']} */
+    let result = 'failed'
+    const mayPass = reason === 'failing' || reason === 'blocking'
     try {
-      const isNew = await this.#database.runOwnTransaction((tx) => this.#saveLetter(tx, link, message, key, Buffer.from(error)))
-      return () => {
-        if (isNew) this.#log.write('error', 'never handled: see the table dead_letters', { event: event.id, subject: message.subject, error })
-        this.#report(isNew ? 'dead_letter' : 'repeat', attempt, event)
-        this.#core.work.saved(true)
-      }
+      result = await this.#database.runOwnTransaction((tx) => this.#database.call(tx, 'inbox_save_failure', values))
     } catch (err) {
-      return () => {
-        this.#saveError = `; and its dead letter can't be saved: ${describeError(err)}`
-        this.#core.work.saved(false)
+      attempt.saveError = `; and ${mayPass ? "that failure can't be recorded" : "its dead letter can't be saved"}: ${describeError(err)}`
+    }
+    return () => {
+      if (result === 'dead_letter') {
+        const text = mayPass
+          ? 'an event keeps failing: it is saved in dead_letters, and retried automatically. Later events with its key wait for it'
+          : 'never handled: see the table dead_letters'
+        this.#log.write('error', text, { event: event.id, subject: message.subject, error })
       }
+      if (result === 'failed') this.#failed.set(message.sequence, attempt)
+      else this.#report(result, attempt, event)
+      this.#core.work.saved(message.sequence, result !== 'failed')
     }
   }
 
@@ -170,8 +173,8 @@ class Handler {
     const isAttempted = letter !== null && letter !== '0'
     let failure = attempt.error
     if (isAttempted && attempt.hasFailed) {
-      failure = await this.#database.callAlone('inbox_retry_failed', [letter, Buffer.from(describeError(attempt.error))])
-        .then(() => undefined, (/** @type {unknown} */ err) => err)
+      const values = [letter, Buffer.from(describeError(attempt.error)), classifyAttempt(attempt) === 'malformed', this.#settings.timeLimitMillis > 0]
+      failure = await this.#database.callAlone('inbox_reschedule', values).then(() => undefined, (/** @type {unknown} */ err) => err)
     }
     return () => {
       if (isAttempted) this.#reportRetry(letter, attempt)
@@ -188,7 +191,7 @@ class Handler {
     let letter = /** @type {string | null} */ (null)
     /** @type {Item[]} */
     const items = []
-    const attempt = await measureAttempt(items, () => this.#database.runHandlerTransaction(async (tx) => {
+    const attempt = await measureAttempt(items, (attempt) => this.#database.runHandlerTransaction(async (tx) => {
       /** @type {string | number | bigint | null} the application can choose how pg reads a bigint */
       const id = await this.#database.call(tx, 'inbox_lock_retry', [...this.#listLinkValues(link), link.subjects])
       letter = id === null ? null : String(id)
@@ -197,7 +200,7 @@ class Handler {
       const [saved] = await this.#database.readRows(tx, 'inbox_claim_letter', [letter])
       items.push({ event: newEvent(saved.subject.toString(), saved.headers), payload: saved.payload, key: null })
       applyClaim(items[0], saved)
-      await this.#callHandler(tx, items)
+      await this.#callHandler(tx, attempt)
     }))
     return { letter, attempt }
   }
@@ -220,11 +223,11 @@ class Handler {
           dropped++
         }
       })
-      return () => this.#core.work.offered(dropped, verdict)
+      return () => this.#core.work.offered(messages[0].sequence, dropped, verdict)
     } catch (err) {
       return () => {
         this.#log.writeRarely('warn', 'waiting for Postgres', { error: describeError(err) })
-        this.#core.work.offered(0, 'unknown')
+        this.#core.work.offered(messages[0].sequence, 0, 'unknown')
       }
     }
   }
@@ -234,16 +237,28 @@ class Handler {
     return [this.#settings.inbox.name, durableID, instance]
   }
 
-  reportSplit() {
-    const { items, error } = this.#failed
+  /**
+   * Returns a job's failed attempt, and forgets it.
+   * @param {number} job
+   */
+  #takeFailed(job) {
+    const attempt = /** @type {Attempt} */ (this.#failed.get(job))
+    this.#failed.delete(job)
+    return attempt
+  }
+
+  /** @param {number} job */
+  reportSplit(job) {
+    const { items, error } = this.#takeFailed(job)
     this.#log.write('info', 'a batch has failed: trying its events again, beginning with one', { events: items.length, error: describeError(error) })
   }
 
-  /** @param {number} delayMillis */
-  reportPostponement(delayMillis) {
-    const [{ event }] = this.#failed.items
-    this.#log.write('warn', 'not handled yet', { event: event.id, againInMillis: delayMillis, error: describeError(this.#failed.error) + this.#saveError })
-    this.#report('failed', this.#failed, event)
+  /** @param {Postpone} postpone */
+  reportPostponement({ job, delayMillis }) {
+    const attempt = this.#takeFailed(job)
+    const [{ event }] = attempt.items
+    this.#log.write('warn', 'not handled yet', { event: event.id, againInMillis: delayMillis, error: describeError(attempt.error) + (attempt.saveError ?? '') })
+    this.#report('failed', attempt, event)
   }
 
   /**
@@ -256,14 +271,17 @@ class Handler {
       this.#reportSuccess(attempt)
       return
     }
-    this.#log.write('error', 'a dead letter has failed again', { id: letter, error: describeError(attempt.error) })
+    this.#log.write('error', 'a dead letter has failed again', { id: letter, event: attempt.items[0]?.event.id, error: describeError(attempt.error) })
     for (const { event } of attempt.items) this.#report('dead_letter', attempt, event)
   }
 
   /** @param {Attempt} attempt */
   #reportSuccess(attempt) {
+    if (attempt.hasReachedHandler) this.#succeededAt = performance.now()
     for (const { result = 'repeat', event } of attempt.items) {
-      if (result === 'follower') this.#log.writeRarely('warn', 'a dead letter holds later events with its order key, so they are saved in dead_letters, too: retry or delete it to release them')
+      if (result === 'follower') {
+        this.#log.writeRarely('warn', 'a dead letter holds later events with its order key, so they are saved in dead_letters, too: they are handled after it')
+      }
       this.#report(result, attempt, event)
     }
   }
@@ -281,17 +299,26 @@ class Handler {
 
 /**
  * @param {Item[]} items
- * @param {() => Promise<void>} run
- * @returns {Promise<Attempt>}
+ * @param {(attempt: Attempt) => Promise<void>} run
  */
 async function measureAttempt(items, run) {
+  /** @type {Attempt} */
+  const attempt = { items, durationMillis: 0, hasReachedHandler: false, hasFailed: false }
   const began = performance.now()
   try {
-    await run()
-    return { items, durationMillis: performance.now() - began, hasFailed: false }
+    await run(attempt)
   } catch (error) {
-    return { items, durationMillis: performance.now() - began, hasFailed: true, error }
+    attempt.hasFailed = true
+    attempt.error = error
   }
+  attempt.durationMillis = performance.now() - began
+  return attempt
+}
+
+/** @param {Attempt} attempt */
+function classifyAttempt({ hasFailed, hasReachedHandler, error }) {
+  const kind = hasFailed ? classifyFailure(error) : 'ok'
+  return kind === 'transient' && !hasReachedHandler ? 'unreached' : kind
 }
 
 /**

@@ -6,9 +6,9 @@ export interface Info {
   stream_name: string
   name: string
   created: string
-  config: { max_batch?: number, max_expires?: number }
+  config: { max_ack_pending: number, max_batch?: number, max_expires?: number }
   delivered: { stream_seq: number, consumer_seq: number }
-  ack_floor: { stream_seq: number }
+  ack_floor: { stream_seq: number, consumer_seq: number }
   num_ack_pending: number
   paused?: boolean
 }
@@ -19,7 +19,7 @@ export type Step = { notice?: string } & (
   | { step: 'again' | 'read_stream' | 'missing' }
   | { step: 'wait', reason?: string }
   | { step: 'stop' | 'fail', reason: string }
-  | { step: 'request', api: string, body: string, remedy?: string })
+  | { step: 'request' | 'report', api: string, body: string, remedy?: string })
 
 export interface Ready {
   step: 'ready'
@@ -28,6 +28,7 @@ export interface Ready {
   subjects: string[]
   unwanted: string[]
   has_retries: boolean
+  newest_mark: string | null
   notice?: string
 }
 
@@ -61,8 +62,12 @@ export interface Item {
 export interface Attempt {
   items: Item[]
   durationMillis: number
+  /** True if the handler was called, or if the option key has failed. */
+  hasReachedHandler: boolean
   hasFailed: boolean
   error?: unknown
+  /** Follows the error in the log, if the failure couldn't be saved. */
+  saveError?: string
 }
 
 /** A function that the process's loop calls, to report a result to the core. */

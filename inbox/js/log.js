@@ -11,6 +11,7 @@ const explanations = {
   'others-subject': ['info', 'leaving the next event to a process that has its subject'],
   'unwanted-subject': ['warn', "events wait, since no running process has the next one's subject. Unless you start one, that subject is taken out of the filter in about 30 s"],
   'silence': ['warn', "waiting for NATS, which hasn't answered a pull"],
+  'full-window': ['warn', 'all events wait, since failing ones and those behind them fill the window'],
   'lost-acks': ['warn', 'a message keeps coming after its ack: check that the NATS user may publish to $JS.ACK.>'],
 }
 

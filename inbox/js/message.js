@@ -1,7 +1,9 @@
 /** @import { Msg } from '@nats-io/transport-node' */
 /** @import { Message } from './core/types.js' */
-/** @import { Outcome } from './types.js' */
-const { FatalError } = require('./failure.js')
+/** @import { Event, Inbox, Outcome } from './types.js' */
+const { describeError, FatalError, Malformed } = require('./failure.js')
+
+const textDecoder = new TextDecoder()
 
 /**
  * Reads a delivery. Its reply subject is $JS.ACK.stream.durable.count.sequence.delivery.time.pending. Newer servers can put a domain
@@ -16,7 +18,8 @@ function toMessage(msg) {
   if (tokens.length < oldLength) return undefined
   const [sequence, delivery, storedAt] = tokens.slice(tokens.length > oldLength ? 7 : 5)
   const payload = Buffer.from(msg.data.buffer, msg.data.byteOffset, msg.data.byteLength)
-  return { sequence: Number(sequence), delivery: Number(delivery), storedAt, subject: msg.subject, reply, headers: readHeaders(msg), payload }
+  const headers = readHeaders(msg)
+  return { sequence: Number(sequence), delivery: Number(delivery), storedAt, subject: msg.subject, reply, headers, payload, key: '', row: '' }
 }
 
 /**
@@ -59,5 +62,34 @@ function newEvent(subject, headers) {
   }
 }
 
+/**
+ * Returns the id of an event's row, as the SQL function inbox_parse finds it.
+ * @param {Outcome['event']} event
+ */
+function findRowID({ id, version, header }) {
+  if (id) return id
+  const messageID = header['Outbox-Id']?.[0] || header['Nats-Msg-Id']?.[0] || ''
+  const run = header['Outbox-Replay']?.[0]
+  if (run) return messageID.endsWith(`:${run}`) ? messageID.slice(0, -run.length - 1) : messageID
+  return version ? messageID.replace(/:sweep-[0-9a-z]{1,11}$/, '') : messageID
+}
+
+/**
+ * Decodes an event's payload. It throws Malformed if that fails.
+ * @template T
+ * @param {Inbox<T>} inbox
+ * @param {{ event: Outcome['event'], payload: Buffer }} item
+ * @returns {Event<T>}
+ */
+function decodeEvent({ decode }, { event, payload }) {
+  try {
+    return { ...event, data: decode ? decode(payload, event) : JSON.parse(textDecoder.decode(payload)) }
+  } catch (err) {
+    throw new Malformed(describeError(err))
+  }
+}
+
+exports.decodeEvent = decodeEvent
+exports.findRowID = findRowID
 exports.newEvent = newEvent
 exports.toMessage = toMessage

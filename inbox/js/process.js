@@ -9,6 +9,7 @@ const { Core } = require('./core/process.js')
 const { describeError, FatalError } = require('./failure.js')
 const { Handler } = require('./handle.js')
 const { isUninstalled } = require('./install.js')
+const { Lanes } = require('./lanes.js')
 const { Log } = require('./log.js')
 const { Puller } = require('./pull.js')
 const { Database } = require('./transaction.js')
@@ -28,6 +29,8 @@ const maxPullBytes = 32 * 2 ** 20
 class Process {
   // The name under which this process holds the lease, and announces its subjects.
   id = randomUUID()
+  // Has the earliest time for the step "report" of a check.
+  health = { nextAt: 0 }
   #nc
   #signal
   #handler
@@ -65,7 +68,8 @@ class Process {
     this.database = new Database(settings)
     this.core = new Core(settings)
     this.#handler = new Handler({ settings, database: this.database, log: this.log, core: this.core })
-    this.#puller = new Puller({ api: this.api, log: this.log, core: this.core }, (report) => this.#enqueue(report))
+    const lanes = settings.concurrency > 1 ? new Lanes(settings.inbox, this.log) : undefined
+    this.#puller = new Puller({ api: this.api, log: this.log, core: this.core, lanes }, (report) => this.#enqueue(report))
   }
 
   async run() {
@@ -136,16 +140,16 @@ class Process {
       case 'lease': return this.#begin(this.#lease(action.durationMillis))
       case 'pull': return this.#puller.pull(action)
       case 'end-pull': return this.#begin(this.#puller.end())
-      case 'handle': return this.#begin(this.#handler.handle(this.#link, action.messages))
-      case 'save': return this.#begin(this.#handler.saveDeadLetter(this.#link, action.message))
+      case 'handle': return this.#begin(this.#handler.handle(this.#link, action))
+      case 'save': return this.#begin(this.#handler.saveDeadLetter(this.#link, action))
       case 'offer': return this.#begin(this.#handler.offer(this.#link, action.messages))
       case 'retry': return this.#begin(this.#handler.retryDeadLetter(this.#link))
       case 'ack': return this.api.answer(action.messages, '+ACK')
       case 'ack-removed': return this.#begin(this.#puller.ackRemoved(action))
       case 'extend': return this.api.answer(action.messages, '+WPI')
       case 'give-back': return this.api.answer(action.messages, '-NAK')
-      case 'split': return this.#handler.reportSplit()
-      case 'postpone': return this.#handler.reportPostponement(action.delayMillis)
+      case 'split': return this.#handler.reportSplit(action.job)
+      case 'postpone': return this.#handler.reportPostponement(action)
       case 'explain': return this.log.explainWait(action)
       case 'give-up': return this.#fail(this.#checkError)
     }
@@ -195,13 +199,18 @@ class Process {
    * @param {Ready} ready
    * @param {Info} info
    */
-  #reportCheck(check, { durable_id: durableID, instance, subjects, unwanted, has_retries: hasRetries, notice }, info) {
+  #reportCheck(check, { durable_id: durableID, instance, subjects, unwanted, has_retries: hasRetries, newest_mark: newestMark, notice }, info) {
     // The creation time distinguishes durable consumers that have the same name in different NATS accounts, and share a database.
     const leaseKey = `${info.stream_name}/${info.name}/${Math.floor(Date.parse(info.created) / 1000)}`
     this.#link = { durableID, instance, subjects, leaseKey }
     if (check.isStart) this.log.write('info', 'consuming')
     if (notice) this.log.writeRarely('warn', notice)
     if (info.paused) this.log.writeRarely('warn', 'the durable consumer is paused')
+    const window = info.config.max_ack_pending
+    if (this.settings.concurrency > 1 && window < this.settings.window) {
+      this.log.writeRarely('warn', "the durable consumer's max_ack_pending is below this process's window, which limits the concurrency: restart this process to reset it",
+        { maxAckPending: String(window) })
+    }
     const byBytes = Math.max(Math.floor(maxPullBytes / (this.#nc.info?.max_payload || 1)), 1)
     this.core.checks.succeeded({
       state: toState(info),
@@ -209,6 +218,8 @@ class Process {
       subjects,
       unwanted,
       hasRetries,
+      newestMark: newestMark ?? '',
+      window,
       maxPull: Math.min(maxPullMessages, byBytes, info.config.max_batch || maxPullMessages),
       maxExpiryMillis: (info.config.max_expires ?? 0) / nanosPerMilli,
     })

@@ -3,6 +3,7 @@
 /** @import { Core } from './core/process.js' */
 /** @import { Pull } from './core/types.js' */
 /** @import { Info, Report } from './internal.js' */
+/** @import { Lanes } from './lanes.js' */
 /** @import { Log } from './log.js' */
 const { toState } = require('./api.js')
 const { limitTime } = require('./database.js')
@@ -14,20 +15,25 @@ const drainTimeoutMillis = 1_000
 // The status with which NATS ends a pull whose time is up.
 const statusExpired = 408
 
-// Puller has the subscription of the current turn.
+/**
+ * Puller has the subscription of the current turn.
+ * @template T
+ */
 class Puller {
   #api
   #log
   #core
+  #lanes
   #enqueue
   /** @type {Subscription | undefined} */
   #subscription
 
   /**
-   * @param {{ api: StreamAPI, log: Log, core: Core }} process
+   * @param {{ api: StreamAPI, log: Log, core: Core, lanes: Lanes<T> | undefined }} process has lanes only with concurrency
    * @param {(report: Report) => void} enqueue passes a report to the process's loop
    */
-  constructor({ api, log, core }, enqueue) {
+  constructor({ api, log, core, lanes }, enqueue) {
+    this.#lanes = lanes
     this.#api = api
     this.#log = log
     this.#core = core
@@ -59,8 +65,12 @@ class Puller {
     const { turns } = this.#core
     if (msg.reply) {
       const message = toMessage(msg)
-      if (message) turns.received(message)
-      else this.#log.writeRarely('warn', "ignoring a message that isn't from JetStream", { reply: msg.reply })
+      if (!message) {
+        this.#log.writeRarely('warn', "ignoring a message that isn't from JetStream", { reply: msg.reply })
+        return
+      }
+      this.#lanes?.assign(message)
+      turns.received(message)
     } else if (msg.headers?.code === statusExpired) {
       turns.pullExpired()
     } else {

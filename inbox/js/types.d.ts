@@ -76,8 +76,9 @@ export interface Inbox<T> {
   /** Takes the place of subject, for several. If two overlap, one must cover the other. */
   subjects?: string[]
   /**
-   * Returns the order key of an event. Later events with the key of a dead letter wait for it, unless that key is empty. The result
-   * must depend only on the event, whose id is only the header ce-id here. Defaults to the event's source, aggregate type and aggregate id.
+   * Returns the order key of an event. Events with the same key stay in order at any concurrency. Later events with the key of a dead
+   * letter wait for it, unless that key is empty. The result must depend only on the event, whose id is only the header ce-id here.
+   * Defaults to the event's source, aggregate type and aggregate id.
    */
   key?: (event: Event<T>) => string
   /** Turns a payload into an event's data. If it throws, the event becomes a dead letter. Defaults to parsing JSON. */
@@ -114,6 +115,24 @@ export interface Inbox<T> {
   batch?: number
   /** Takes the place of handle, and gets all new events of a transaction, in order: at least one, and at most batch. */
   handleBatch?: (tx: PoolClient, events: Event<T>[]) => Promise<void>
+  /**
+   * The most transactions at a time. Above 1, only events with the same key stay in order. db must allow two more connections than that.
+   * Defaults to 1, which keeps all events in order.
+   *
+   * Don't raise it while a library of 1.2.0 runs on the same durable consumer: that one could handle events out of order.
+   */
+  concurrency?: number
+  /**
+   * The most messages that a process with a concurrency above 1 keeps in memory. While the events of slow or failing keys fill it, all
+   * others wait. Defaults to concurrency × max(16, 2 × batch).
+   */
+  window?: number
+  /**
+   * How long an event may keep failing. The library then saves it as a dead letter, and retries it automatically.
+   * Events with other keys go on. While no handler succeeds, the library waits longer before each further dead letter.
+   * Defaults to 60,000 with a concurrency above 1. With 1, there is no default limit: a failing event blocks all others.
+   */
+  giveUpAfterMillis?: number
   /** The schema that was passed to install. Defaults to the search path of db. */
   schema?: string
   /** Logs the start, failed attempts, dead letters and their retries, and outages. Other events aren't logged. Defaults to console. */
@@ -124,9 +143,10 @@ export interface Inbox<T> {
 
 /**
  * Creates or updates the durable consumer, and handles each of its events once, in the stream's order. When the signal comes, it
- * finishes the current transaction, and resolves.
+ * finishes the running transactions, and resolves.
  *
- * If the handler throws, the event is tried again, and later events wait. It becomes a dead letter if the error is Malformed, or if
+ * If the handler throws, the event is tried again, and later events wait. With concurrency, that order holds only within each key.
+ * An event becomes a dead letter if the error is Malformed, or if
  * Postgres reports invalid data, a violated constraint or an exceeded limit five times in a row.
  *
  * consume logs an outage of Postgres or NATS, and waits for its end. If the database has lost the commits of acknowledged events, as

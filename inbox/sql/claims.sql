@@ -56,13 +56,15 @@ begin
 end $$;
 
 -- Claims messages of a durable consumer, and records their place. Each array has an element for each message, in the stream's order.
--- An order key is null for the default, and empty for none. It returns a row for each message, with one of these results:
+-- An order key is null for the default, and empty for none. seen is for the column of inbox_places.
+--
+-- It raises 22I02 if an operator has set one of the events aside. Otherwise it returns a row for each message, with one of these results:
 --
 --     handled   the event is new, and counts as handled after the commit: the caller must handle it in this transaction
 --     repeat    do nothing
 --     follower  call inbox_save_letter in this transaction, without an error
 create or replace function inbox_claim_messages(consumer_name text, durable_id uuid, instance text, newest_delivery bigint,
-    sequences bigint[], unix_nanoseconds bigint[], subjects bytea[], headers bytea[], order_keys bytea[])
+    sequences bigint[], unix_nanoseconds bigint[], subjects bytea[], headers bytea[], order_keys bytea[], seen bigint[] default null)
 returns table (result text, source text, event_id text, version text) language plpgsql set search_path from current as $$
 declare
     d constant inbox_durables := inbox_verify(durable_id, instance);
@@ -71,6 +73,7 @@ declare
     letter record;
     key bytea;
     has_holders boolean; -- null if unknown
+    has_marks constant boolean := d.marked_at > now() - interval '1 hour';
     held_keys bytea[] := '{}'; -- those of this call's followers, which aren't saved yet
     held_rows text[] := '{}';
 begin
@@ -116,7 +119,11 @@ begin
             result := 'repeat';
             has_holders := nullif(has_holders, false); -- another process may have saved this event as a dead letter just now
         end if;
+        if has_marks and result = 'handled' then
+            perform inbox_refuse_marked(consumer_name, source, event_id);
+        end if;
         return next;
     end loop;
-    insert into inbox_places values (d.id, sequences[cardinality(sequences)], newest_delivery, stored);
+    insert into inbox_places (durable, sequence, handled, seen, delivery, stored_at)
+    values (d.id, greatest(sequences[cardinality(sequences)], seen[cardinality(seen)]), sequences, inbox_claim_messages.seen, newest_delivery, stored);
 end $$;

@@ -61,7 +61,8 @@ end $$;
 -- Saves a message of a durable consumer, and records its event. It reports whether the event was new.
 -- With an error, call it in a new transaction after the failed one. Without an error, it saves a follower.
 create or replace function inbox_save_letter(consumer_name text, durable_id uuid, instance text, message_delivery bigint, message_sequence bigint,
-    unix_nanoseconds bigint, message_subject bytea, headers bytea, users_key bytea, message_payload bytea, cause bytea)
+    unix_nanoseconds bigint, message_subject bytea, headers bytea, users_key bytea, message_payload bytea, cause bytea,
+    seen bigint[] default null, first_retry_at timestamptz default null)
 returns boolean language plpgsql set search_path from current as $$
 declare
     d constant inbox_durables := inbox_verify(durable_id, instance);
@@ -73,7 +74,8 @@ declare
     key_version text := '';
     is_new boolean := true;
 begin
-    insert into inbox_places values (d.id, message_sequence, message_delivery, stored);
+    insert into inbox_places (durable, sequence, handled, seen, delivery, stored_at)
+    values (d.id, greatest(message_sequence, seen[cardinality(seen)]), array[message_sequence], inbox_save_letter.seen, message_delivery, stored);
     if inbox_may_skip(d, message_sequence, stored) and inbox_should_skip(d, message_sequence, stored, message_subject) then
         return false;
     end if;
@@ -85,19 +87,21 @@ begin
     exception when data_exception or integrity_constraint_violation or program_limit_exceeded then
         null; -- the inbox can't store the key, so the dead letter has none
     end;
+    delete from inbox_marks where (consumer, event_id) = (consumer_name, key_id) and coalesce(source, key_source) = key_source;
     if is_new then
         -- Every encoding accepts escaped text. An error can quote the very value that Postgres has rejected.
-        insert into dead_letters (consumer, source, event_id, version, subject, header, payload, error, stream, stored_at, order_key, is_follower, retry)
+        insert into dead_letters
+            (consumer, source, event_id, version, subject, header, payload, error, stream, stored_at, order_key, is_follower, retry_at, retry)
         values (consumer_name, key_source, key_id, key_version, encode(message_subject, 'escape'), inbox_json(coalesce(headers, '')),
             coalesce(message_payload, ''), coalesce(encode(cause, 'escape'), 'not tried yet: an earlier dead letter holds it, or no process has its subject'),
-            d.stream, stored, key, cause is null,
+            d.stream, stored, key, cause is null, first_retry_at,
             cause is null and inbox_lock_holder(consumer_name, d.stream, key, key_source, key_id) is null
                 and inbox_is_wanted(consumer_name, d.stream, encode(message_subject, 'escape')));
         return true;
     end if;
     -- The replay of a dead letter has failed. The letter keeps its id, and so stays before its followers.
     update dead_letters set header = inbox_json(headers), payload = coalesce(message_payload, ''), error = encode(cause, 'escape'),
-        failed_at = now(), retry = false, is_follower = false
+        failed_at = now(), retry = false, retry_at = first_retry_at, is_follower = false
     where parsed.is_replay and cause is not null and id = inbox_find_letter(consumer_name, key_source, key_id, key_version);
     return found;
 end $$;

@@ -30,7 +30,7 @@ $$;
 -- Gives a planned row what the database knows of the durable consumer before it.
 create or replace function inbox_inherit(planned_id uuid, previous inbox_durables) returns void language sql set search_path from current as $$
     update inbox_durables set state = 'replaced' where id = previous.id;
-    update inbox_durables set first_start = previous.first_start, retention = previous.retention,
+    update inbox_durables set first_start = previous.first_start, retention = previous.retention, marked_at = previous.marked_at,
         pruned_until = case when consumer = previous.consumer then previous.pruned_until end
     where id = planned_id;
     insert into inbox_subjects select planned_id, subject, first_sequence, skipped_from, pruned_sequence from inbox_subjects where durable = previous.id

@@ -115,7 +115,7 @@ begin
     end if;
     update inbox_subjects set skipped_from = message_sequence where durable = d.id and inbox_matches(subject, escaped) and skipped_from > message_sequence;
     if d.retention = 'limits' then
-        insert into inbox_places values (d.id, 0, message_delivery);
+        insert into inbox_places (durable, sequence, handled, delivery) values (d.id, 0, array[message_sequence], message_delivery);
     else -- the ack may delete the message
         perform inbox_save_letter(consumer_name, d.id, instance, message_delivery, message_sequence, unix_nanoseconds, message_subject, headers, null, payload, null);
     end if;

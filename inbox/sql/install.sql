@@ -17,7 +17,8 @@ declare
     -- Raise this with each change. Libraries of earlier versions must keep working, so add functions and don't change their results.
     this_version constant int := 2;
     table_names constant text[] :=
-        '{inbox, dead_letters, inbox_leases, inbox_durables, inbox_subjects, inbox_announcements, inbox_places, inbox_pruning}';
+        '{inbox, dead_letters, inbox_leases, inbox_durables, inbox_subjects, inbox_announcements, inbox_places, inbox_pruning,
+            inbox_failures, inbox_marks}';
     callers_path constant text := current_setting('search_path');
     target_schema name;
     installed_version int;
@@ -81,15 +82,21 @@ begin
 
     -- include holds.sql
 
+    -- include marks.sql
+
     -- include claims.sql
 
     -- include dead_letters.sql
 
     -- include retries.sql
 
+    -- include failures.sql
+
     -- include durables.sql
 
     -- include filters.sql
+
+    -- include health.sql
 
     -- include plan.sql
 

@@ -34,7 +34,7 @@ begin
     elsif inbox_is_unadmitted(d, info) and now() < d.contested_at + least(lasted, '1 minute') then
         return lasted;
     end if;
-    update inbox_durables set admitted = inbox_pair_instances(info), contested_since = null, contested_at = null
+    update inbox_durables set admitted = inbox_pair_instances(info), admitted_after = (inbox_place(d.id)).newest, contested_since = null, contested_at = null
     where id = d.id and admitted is distinct from inbox_pair_instances(info);
     return null;
 end $$;

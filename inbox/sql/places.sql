@@ -16,24 +16,36 @@ begin
     return d;
 end $$;
 
--- Returns the newest place of a durable consumer.
-create or replace function inbox_place(durable_id uuid, out sequence bigint, out delivery bigint, out stored_at timestamptz, out placed_at timestamptz)
+-- Returns the place of a durable consumer. Every message up to sequence is handled. With concurrency, later ones can be handled, too: all
+-- up to newest, except the unhandled ones.
+create or replace function inbox_place(durable_id uuid,
+    out sequence bigint, out newest bigint, out unhandled bigint[], out delivery bigint, out stored_at timestamptz, out placed_at timestamptz)
 language sql stable set search_path from current as $$
-    select max(sequence), max(delivery), max(stored_at), max(placed_at) from (
-        select sequence, delivery, stored_at, placed_at from inbox_durables where id = durable_id
-        union all
-        select sequence, delivery, stored_at, placed_at from inbox_places where durable = durable_id) as places
+    with d as (select * from inbox_durables where id = durable_id),
+    recent as (select * from inbox_places where durable = durable_id),
+    waiting as (
+        select unnest(d.unhandled) as sequence from d
+        union
+        -- A late commit can list a message as seen that d already records as handled.
+        select one from d, recent, unnest(recent.seen) as one where one > d.sequence
+        except
+        select unnest(handled) from recent)
+    select coalesce((select min(sequence) - 1 from waiting), max(sequence)), max(sequence), array(select sequence from waiting),
+        max(delivery), max(stored_at), max(placed_at)
+    from (select sequence, delivery, stored_at, placed_at from d union all select sequence, delivery, stored_at, placed_at from recent) as places
 $$;
 
 -- Makes the ack floor the place, forgets all other places, and admits this instance. info is NATS's state of the durable consumer.
 create or replace function inbox_reset_place(durable_id uuid, info jsonb) returns void language sql set search_path from current as $$
     delete from inbox_places where durable = durable_id;
+    delete from inbox_failures where durable = durable_id;
     update inbox_durables set
         -- Before the first delivery, the floor can be 0 even if the durable consumer starts later.
         sequence = (case when (info #> '{delivered, consumer_seq}')::bigint = 0 then info -> 'delivered' else info -> 'ack_floor' end -> 'stream_seq')::bigint,
+        unhandled = '{}',
         delivery = (info #> '{ack_floor, consumer_seq}')::bigint,
         placed_at = clock_timestamp(),
-        admitted = inbox_pair_instances(info), contested_since = null, contested_at = null
+        admitted = inbox_pair_instances(info), admitted_after = 0, contested_since = null, contested_at = null
     where id = durable_id;
 $$;
 
@@ -41,6 +53,7 @@ $$;
 -- known to have the effect of every ack.
 create or replace function inbox_advance_place(d inbox_durables, info jsonb) returns void language plpgsql set search_path from current as $$
 declare
+    floor constant bigint := info #> '{ack_floor, stream_seq}';
     place record;
 begin
     -- NATS counts deliveries from an earlier number after a restore. An info that is merely stale does no harm here.
@@ -48,13 +61,17 @@ begin
         perform inbox_reset_place(d.id, info);
         return;
     end if;
-    with moved as (delete from inbox_places where durable = d.id returning *)
-    select greatest(max(sequence), d.sequence, (info #> '{ack_floor, stream_seq}')::bigint) as sequence,
-        greatest(max(delivery), d.delivery, (info #> '{ack_floor, consumer_seq}')::bigint) as delivery,
-        greatest(max(stored_at), d.stored_at) as stored_at
-    into place from moved;
-    if (place.sequence, place.delivery) <> (d.sequence, d.delivery) then
-        update inbox_durables set sequence = place.sequence, delivery = place.delivery, stored_at = place.stored_at, placed_at = clock_timestamp()
+    delete from inbox_failures where durable = d.id and sequence <= floor;
+    -- inbox_place has this statement's snapshot, and so reads the very rows that are deleted.
+    with moved as (delete from inbox_places where durable = d.id)
+    select greatest(newest, floor) as sequence,
+        array(select one from unnest(unhandled) as one where one > floor order by one) as unhandled,
+        greatest(delivery, (info #> '{ack_floor, consumer_seq}')::bigint) as delivery,
+        stored_at
+    into place from inbox_place(d.id);
+    if (place.sequence, place.unhandled, place.delivery) <> (d.sequence, d.unhandled, d.delivery) then
+        update inbox_durables
+        set sequence = place.sequence, unhandled = place.unhandled, delivery = place.delivery, stored_at = place.stored_at, placed_at = clock_timestamp()
         where id = d.id;
     end if;
 end $$;
@@ -62,17 +79,27 @@ end $$;
 -- Reports whether NATS has acks that this database has no record of.
 --
 -- The ack floor's sequence also advances over messages that the filter has skipped, and its delivery number over redeliveries. So both must
--- be beyond the place. The metadata names the last instance of the database that had every commit, and that one needs no comparison.
+-- be beyond the place, unless the next message is known to be unhandled. With concurrency, acks can also be above the floor: then fewer
+-- messages await an ack than are unhandled.
+--
+-- The metadata names the last instance of the database that had every commit, and that one needs no comparison.
 create or replace function inbox_lacks_effects(d inbox_durables, info jsonb) returns boolean
 language plpgsql stable set search_path from current as $$
 declare
     place record;
+    is_floor_ahead boolean;
+    has_acks_above_floor boolean;
 begin
     if coalesce(info #>> '{config, metadata, inbox.instance}', inbox_instance()) = inbox_instance() then
         return false;
     end if;
     place := inbox_place(d.id);
-    return (info #> '{ack_floor, stream_seq}')::bigint > place.sequence and (info #> '{ack_floor, consumer_seq}')::bigint > place.delivery
+    is_floor_ahead := (info #> '{ack_floor, stream_seq}')::bigint > place.sequence
+        and (place.unhandled <> '{}' or (info #> '{ack_floor, consumer_seq}')::bigint > place.delivery);
+    -- info was read before the place. So count only the messages that info shows as delivered.
+    has_acks_above_floor := (info -> 'num_ack_pending')::int
+        < (select count(*) from unnest(place.unhandled) as one where one <= (info #> '{delivered, stream_seq}')::bigint);
+    return (is_floor_ahead or has_acks_above_floor)
         -- An older library records no place. Its ack can come a while after its claim.
         and not exists (select from inbox where handled_at > place.placed_at - interval '1 minute' and consumer = d.consumer and stored_at is null);
 end $$;

@@ -6,6 +6,7 @@
 --     ready        events may be handled
 --     again        commit, and ask again
 --     request      send "body" to "api" of JetStream. Commit only if that succeeds, and ask again
+--     report       is like request. If that fails, log it, and ask again with "skips_report"
 --     read_stream  ask again, with the stream's info or the error as "stream_info"
 --     stop         commit, log "reason", and handle no event: an operator must decide
 --     wait         commit, log "reason" if there is one, and handle no event until a later check
@@ -182,7 +183,8 @@ begin
     end if;
     place := inbox_place(d.id);
     update inbox_durables set stop_reason = 'this database lacks the effects of acknowledged events, among the stream''s messages ' || place.sequence + 1
-        || ' to ' || (info #>> '{ack_floor, stream_seq}') || '. If it is a copy of the real database, stop this service. After a restore or a failover, run "'
+        || ' to ' || (info #>> array[case when place.unhandled = '{}' then 'ack_floor' else 'delivered' end, 'stream_seq'])
+        || '. If it is a copy of the real database, stop this service. After a restore or a failover, run "'
         || inbox_statement('inbox_read_again', request) || '" to handle those events, or "' || inbox_statement('inbox_continue', request)
         || '" to skip them. If the outbox was restored, too, first see docs/restoring.md'
     where id = d.id;
@@ -259,8 +261,10 @@ begin
 
     -- An ack from before a failover can still be on its way. While the metadata names the old instance, each check
     -- looks for lost commits. So change it only once no ack is pending, or an event was handled since Postgres started.
+    -- With concurrency, a lost commit may show only when the ack floor passes it, so the earlier messages must be handled, too.
     if config #> '{metadata, inbox.instance}' is null or (info -> 'num_ack_pending')::int = 0
-        or (inbox_place(d.id)).placed_at > pg_postmaster_start_time()
+        or (select place.placed_at > pg_postmaster_start_time() and place.sequence >= latest.admitted_after
+            from inbox_place(d.id) as place, inbox_durables as latest where latest.id = d.id)
     then
         config := inbox_set_metadata(config, 'inbox.instance', inbox_instance());
     end if;
@@ -282,7 +286,8 @@ declare
 begin
     perform inbox_require_flush();
     -- These fail if a table is gone.
-    perform from unnest('{inbox, dead_letters, inbox_leases, inbox_subjects, inbox_announcements, inbox_places}'::text[]) as name where name::regclass is null;
+    perform from unnest('{inbox, dead_letters, inbox_leases, inbox_subjects, inbox_announcements, inbox_places, inbox_failures, inbox_marks}'::text[]) as name
+    where name::regclass is null;
     if conflict is not null then
         return inbox_step('fail', conflict);
     elsif info is null then
@@ -310,7 +315,7 @@ begin
     if conflict is not null then
         return inbox_step('fail', conflict);
     end if;
-    step := coalesce(inbox_plan_recovery(d, request), inbox_plan_update(d, request, wanted));
+    step := coalesce(inbox_plan_recovery(d, request), inbox_plan_update(d, request, wanted), inbox_plan_health(d, request));
     if step is not null then
         return step;
     end if;
@@ -318,6 +323,7 @@ begin
     if info #>> '{config, metadata, inbox.instance}' = inbox_instance() and pg_try_advisory_xact_lock(inbox_lock_key(d.stream, d.name)) then
         perform inbox_advance_place(locked, info) from inbox_durables as locked where id = d.id;
     end if;
+    perform inbox_request_due_retries(d);
     if inbox_is_operators_list(info -> 'config', wanted) then
         own := inbox_get_filters(info -> 'config');
     end if;
@@ -325,6 +331,7 @@ begin
         'subjects', own,
         'unwanted', inbox_uncovered(inbox_get_filters(info -> 'config'), wanted || own),
         'has_retries', exists (select from dead_letters where consumer = request ->> 'consumer' and retry),
+        'newest_mark', d.marked_at,
         'notice', case when (info -> 'num_redelivered')::int > 0
             then inbox_describe_blocker((info #> '{config, ack_wait}')::float8 / 1e9 * interval '1 s') end);
 end $$;
@@ -339,6 +346,7 @@ end $$;
 --     is_start                   true until the process has had its first "ready"
 --     drop                       the filters that the process has seen unwanted for 30 s
 --     held                       the number of messages that it holds
+--     skips_report               true for a while after the step "report" has failed
 --     info                       the durable consumer's, or null if NATS has none
 create or replace function inbox_plan(request text) returns text language sql set search_path from current as $$
     select inbox_choose_step(request::jsonb)::text

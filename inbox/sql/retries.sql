@@ -28,7 +28,7 @@ begin
     select * into is_new, source, event_id, version from inbox_claim_all(saved.consumer, array[headers]);
 end $$;
 
--- Notes that a retry has failed. Call it after the rollback.
+-- Notes that a retry has failed. Call it after the rollback. inbox_reschedule also plans the next one.
 create or replace function inbox_retry_failed(letter bigint, cause bytea) returns void language sql set search_path from current as $$
     update dead_letters set retry = false, is_follower = false, error = encode(cause, 'escape'), failed_at = now() where id = letter
 $$;

@@ -58,6 +58,11 @@ if not exists (select from pg_attribute where attrelid = to_regclass('dead_lette
         add column is_follower boolean not null default false;
     create index on dead_letters (consumer, stream, order_key, id) where stream is not null;
 end if;
+if not exists (select from pg_attribute where attrelid = to_regclass('dead_letters') and attname = 'retry_at') then
+    -- When the libraries set the column retry by themselves. It is null if only an operator does. See failures.sql.
+    alter table dead_letters add column retry_at timestamptz;
+    create index on dead_letters (consumer, retry_at) where retry_at is not null;
+end if;
 
 -- The roles that use an existing inbox need each new table, too.
 select string_agg(distinct case when grantee = 0 then 'public' else grantee::regrole::text end, ', ') into consumer_roles
@@ -90,9 +95,9 @@ if to_regclass('inbox_durables') is null then
         config       jsonb,
         reread_until bigint not null default 0, -- the last sequence that the replaced one had delivered
 
-        -- The place is the newest message whose handling was committed here. These columns have it as of the last call of inbox_plan,
-        -- and inbox_places has the newer ones.
-        sequence     bigint not null default 0,
+        -- These columns have the place as of the last call of inbox_plan, and inbox_places has what came since. See inbox_place.
+        sequence     bigint not null default 0, -- of the newest message that was handled or seen. inbox_place returns it as newest
+        unhandled    bigint[] not null default '{}',
         delivery     bigint not null default 0,
         stored_at    timestamptz,
         placed_at    timestamptz, -- when the place was recorded
@@ -100,8 +105,15 @@ if to_regclass('inbox_durables') is null then
 
         -- See instances.sql. admitted has this database's instance and the one in the metadata, as of the last check that let events pass.
         admitted        text,
+        admitted_after  bigint not null default 0, -- the newest sequence that was known here when this instance was admitted
         contested_since timestamptz,
         contested_at    timestamptz,
+
+        -- When an event last became a dead letter for failing too long, and the least time until the next such dead letter,
+        -- unless a handler succeeds. See failures.sql.
+        gave_up_at    timestamptz,
+        give_up_pause interval,
+        marked_at     timestamptz, -- when an operator last set an event aside. Claims read inbox_marks only for an hour after that
 
         -- No event is handled while there is a stop_reason. An operator ends that with a decision.
         stop_reason  text,
@@ -139,7 +151,9 @@ if to_regclass('inbox_places') is null then
     -- slow down beside a long snapshot.
     create table inbox_places (
         durable   uuid not null,
-        sequence  bigint not null, -- the stream's sequence of the newest message
+        sequence  bigint not null, -- the stream's sequence of the newest message that the transaction has handled or seen
+        handled   bigint[] not null, -- the sequences of the transaction's own messages
+        seen      bigint[], -- with concurrency, those of other messages that the process holds, unless an earlier row has them
         delivery  bigint not null, -- the durable consumer's number of the newest delivery
         stored_at timestamptz,
         placed_at timestamptz not null default clock_timestamp()
@@ -152,4 +166,17 @@ if to_regclass('inbox_pruning') is null then
     -- How far the current round of inbox_prune has come. It has at most one row.
     create table inbox_pruning (is_only boolean primary key default true check (is_only), handled_at timestamptz not null);
     execute 'grant select, insert, update on inbox_pruning to ' || consumer_roles;
+end if;
+
+if to_regclass('inbox_failures') is null then
+    -- Since when each message's handler has been failing. Only consumers with a time limit write it.
+    create table inbox_failures (durable uuid, sequence bigint, since timestamptz not null default now(), primary key (durable, sequence));
+    execute 'grant select, insert, delete on inbox_failures to ' || consumer_roles;
+end if;
+
+if to_regclass('inbox_marks') is null then
+    -- The events that an operator has set aside, until their dead letters are saved. Without a source, a mark matches any.
+    create table inbox_marks (consumer text not null, event_id text not null, source text, marked_at timestamptz not null default clock_timestamp());
+    alter table inbox_marks replica identity full;
+    execute 'grant select, insert, delete on inbox_marks to ' || consumer_roles;
 end if;

@@ -10,14 +10,14 @@ const folder = join(__dirname, '../testdata')
 
 for (const file of readdirSync(folder).filter((name) => name.endsWith('.txt'))) {
   test(file, () => {
-    let story = new Story(1)
+    let story = new Story({})
     let isSkipped = false
     for (const [i, line] of readFileSync(join(folder, file), 'utf8').split('\n').entries()) {
       if (line === '' || line.startsWith('#')) continue
       const [command, want = ''] = line.split(' -> ')
       const words = command.split(' ')
       if (words[0] === 'process' || words[0] === 'start') {
-        story = new Story(Number(parseArguments(words).batch ?? 1))
+        story = new Story(parseArguments(words))
         isSkipped = words.includes('go-only')
       }
       if (!isSkipped) assert.equal(story.run(words).join('; '), want, `line ${i + 1}: ${line}`)
@@ -38,8 +38,15 @@ function parseArguments(words) {
  * @param {Record<string, string | undefined>} args
  * @returns {State}
  */
-function parseState({ newest, deliveries, floor, unacked }) {
-  return { newest: Number(newest ?? 0), deliveries: Number(deliveries ?? 0), floor: Number(floor ?? 0), unacknowledged: Number(unacked ?? 0) }
+function parseState(args) {
+  const number = (/** @type {string} */ name) => Number(args[name] ?? 0)
+  return {
+    newest: number('newest'),
+    deliveries: number('deliveries'),
+    floor: number('floor'),
+    deliveryFloor: number('delivery-floor'),
+    unacknowledged: number('unacked'),
+  }
 }
 
 /**
@@ -53,6 +60,8 @@ function parseView(args) {
     subjects: (args.subjects ?? 'a.*').split(','),
     unwanted: args.unwanted?.split(',') ?? [],
     hasRetries: Boolean(args.retries),
+    newestMark: args.mark ?? '',
+    window: Number(args.window ?? 1000),
     maxPull: Number(args['max-pull'] ?? 32),
     maxExpiryMillis: Number(args['max-expiry'] ?? 0),
   }
@@ -63,8 +72,10 @@ function parseView(args) {
  * @returns {Message}
  */
 function parseMessage(word) {
-  const [sequence, delivery, subject = 'a.x'] = word.split(/[/:]/)
-  return { sequence: Number(sequence), delivery: Number(delivery), subject, storedAt: '', reply: '', headers: Buffer.alloc(0), payload: Buffer.alloc(0) }
+  const [place, lane = ''] = word.split('@')
+  const [sequence, delivery, subject = 'a.x'] = place.split(/[/:]/)
+  const [key, row = sequence] = lane.split('+')
+  return { sequence: Number(sequence), delivery: Number(delivery), subject, key, row, storedAt: '', reply: '', headers: Buffer.alloc(0), payload: Buffer.alloc(0) }
 }
 
 /** @param {Action} action */
@@ -74,11 +85,17 @@ function describe(action) {
     case 'lease': return `lease ${action.durationMillis}`
     case 'pull': return `pull ${action.count} for ${action.expiryMillis}`
     case 'ack-removed': return `ack-removed ${action.first} to ${action.last}`
-    case 'save': return `save ${action.message.sequence}`
+    case 'handle': return `handle ${action.messages.map(({ sequence }) => sequence).join(' ')}${describeSeen(action.seen)}`
+    case 'save': return `save ${action.reason} ${action.message.sequence}${describeSeen(action.seen)}`
     case 'postpone': return `postpone ${action.delayMillis}`
     case 'explain': return `explain ${action.cause} ${action.subject ?? ''}`.trim()
     default: return [action.type, ...'messages' in action ? action.messages.map(({ sequence }) => sequence) : []].join(' ')
   }
+}
+
+/** @param {number[]} sequences */
+function describeSeen(sequences) {
+  return sequences.length > 0 ? ` seen ${sequences.join(' ')}` : ''
 }
 
 class Story {
@@ -88,9 +105,14 @@ class Story {
   /** @type {Verdict} */
   #verdict = 'unknown'
 
-  /** @param {number} batch */
-  constructor(batch) {
-    this.core = new Core({ batch, timeoutMillis: 4000 })
+  /** @param {Record<string, string | undefined>} args */
+  constructor({ batch = '1', concurrency = '1', limit = '0' }) {
+    this.core = new Core({ batch: Number(batch), timeoutMillis: 4000, concurrency: Number(concurrency), timeLimitMillis: Number(limit) })
+  }
+
+  /** @param {string} [id] */
+  #chooseJob(id) {
+    return Number(id ?? this.core.work.jobs.keys().next().value)
   }
 
   /**
@@ -133,11 +155,11 @@ class Story {
       case 'reconnected': return turns.reconnected()
       case 'inspected': return turns.inspected(parseState(args))
       case 'inspect-failed': return turns.inspected(undefined)
-      case 'handled': return work.handled(/** @type {Failure} */ (first), Number(args.took ?? 0))
-      case 'saved': return work.saved(first === 'yes')
+      case 'handled': return work.handled(this.#chooseJob(args.job), /** @type {Failure} */ (first), Number(args.took ?? 0))
+      case 'saved': return work.saved(this.#chooseJob(args.job), first === 'yes')
       case 'offered':
         this.#verdict = /** @type {Verdict} */ (first)
-        return work.offered(Number(args.dropped ?? 0), this.#verdict)
+        return work.offered(this.#chooseJob(args.job), Number(args.dropped ?? 0), this.#verdict)
       case 'retried': return work.retried(first === 'yes')
       case 'stop': return this.core.stop()
       default: throw new Error(`unknown command ${command}`)
@@ -182,7 +204,7 @@ class Story {
           if (action.type === 'check' && action.drop.length > 0) return [`+${this.core.now - began} ${describe(action)}`]
           if (action.type === 'check') checks.succeeded(this.#view)
           if (action.type === 'lease') lease.answered(true)
-          if (action.type === 'offer') work.offered(0, this.#verdict)
+          if (action.type === 'offer') work.offered(this.#chooseJob(), 0, this.#verdict)
         }
       }
     } while (this.#advance(began + duration))

@@ -15,9 +15,14 @@ type Message struct {
 	Reply  string
 	Header map[string][]string
 	Data   []byte
+	// Key names the message's lane. The messages of one lane are handled in order. Without concurrency, all have the same.
+	Key string
+	// Row is the same for all versions of a row, which stay in order even if their keys differ.
+	Row string
 }
 
 // Action is one of the types in this file. Its comment names the method that takes its result, if there is one.
+// A job is one transaction. Its id is its first message's sequence, or RetryJob.
 type Action interface{ isAction() }
 
 type action struct{}
@@ -58,13 +63,30 @@ type EndPull struct{ action }
 type Handle struct {
 	action
 	Messages []Message
+	// Seen has the sequences of the other held messages that no transaction of this turn has recorded yet, in order. The database records
+	// them as unhandled, so after a restore it knows which effects it lacks. It is empty without concurrency.
+	Seen []uint64
 }
 
-// Save saves the message of the failed attempt as a dead letter. Report Saved.
+// Save may save the message of the failed attempt as a dead letter. Report Saved.
 type Save struct {
 	action
 	Message Message
+	Reason  SaveReason
+	// Seen is described at Handle.
+	Seen []uint64
 }
+
+// SaveReason says why a message is to be saved. The SQL function inbox_save_failure describes the values.
+type SaveReason string
+
+// These are the reasons.
+const (
+	SaveMalformed SaveReason = "malformed"
+	SaveRejected  SaveReason = "rejected"
+	SaveFailing   SaveReason = "failing"
+	SaveBlocking  SaveReason = "blocking"
+)
 
 // Offer asks the database what to do with messages of other subjects. Report Offered.
 type Offer struct {
@@ -102,12 +124,16 @@ type GiveBack struct {
 	Messages []Message
 }
 
-// Split says that the events of the failed batch are tried again at once, beginning with one.
-type Split struct{ action }
+// Split says that the events of the failed batch are tried again at once, in smaller batches.
+type Split struct {
+	action
+	Job uint64
+}
 
 // Postpone says that the event of the failed attempt is tried again after a delay.
 type Postpone struct {
 	action
+	Job   uint64
 	Delay time.Duration
 }
 
@@ -139,4 +165,6 @@ const (
 	Silence Cause = "silence"
 	// LostAcks means that a message keeps coming after its acks.
 	LostAcks Cause = "lost-acks"
+	// FullWindow means that every held message waits for a failing one, and NATS delivers no more.
+	FullWindow Cause = "full-window"
 )

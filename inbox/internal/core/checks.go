@@ -28,6 +28,10 @@ type View struct {
 	Unwanted []string
 	// HasRetries is true if a dead letter's column retry is true.
 	HasRetries bool
+	// NewestMark changes when an operator sets an event aside.
+	NewestMark string
+	// Window is the most messages that NATS delivers without an ack.
+	Window int
 	// MaxPull is the most messages that one pull may ask for.
 	MaxPull int
 	// MaxExpiry is the longest that a pull may wait, or 0 if there is no limit.
@@ -99,6 +103,9 @@ func (p *Process) Checked(view View) {
 	c := &p.checks
 	if p.phase == pulling && view.Link != c.view.Link {
 		p.endTurn(0)
+	}
+	if view.NewestMark != c.view.NewestMark && view.NewestMark != "" {
+		p.endBackoffs() // the database looks for set-aside events only during an attempt
 	}
 	unwantedSince := map[string]time.Duration{}
 	for _, filter := range view.Unwanted {

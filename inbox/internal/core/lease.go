@@ -39,7 +39,7 @@ func (p *Process) decideLease() {
 	if p.lease.mustRelease {
 		p.lease.mustRelease = false
 		p.askForLease(0)
-	} else if p.checks.isReady && !p.work.isOverdue && p.isDue(p.resumeAt) {
+	} else if p.checks.isReady && p.work.countOverdue() < p.config.Concurrency && p.isDue(p.resumeAt) {
 		p.phase = leasing
 		p.askForLease(leaseDuration)
 	}

@@ -13,6 +13,8 @@ type State struct {
 	Deliveries uint64
 	// Floor is the stream's sequence up to which no message awaits an ack.
 	Floor uint64
+	// DeliveryFloor is the number up to which no delivery awaits an ack.
+	DeliveryFloor uint64
 	// Unacknowledged counts the delivered messages that await an ack.
 	Unacknowledged int
 }
@@ -65,10 +67,16 @@ func (h *heldMessages) isProven() bool { return !h.hasGap && h.missing == 0 }
 // proveOnlyMessage restores the proof for a single held message. That avoids a new turn when several processes receive single
 // messages alternately.
 //
-// The message must be the newest delivery, and at most one may be unacknowledged. If the unacknowledged message isn't ours, another
-// process has acknowledged ours, and so has handled all earlier ones.
+// The message must be the newest delivery, and no earlier one may await an ack. Unacknowledged == 1 doesn't prove that: a process with concurrency
+// may have acknowledged our message, and not an earlier one.
 func (h *heldMessages) proveOnlyMessage(state State) {
-	if len(h.sorted) == 1 && state.Unacknowledged <= 1 && state.Newest == h.sorted[0].Sequence && state.Deliveries == h.sorted[0].Delivery {
+	if len(h.sorted) != 1 {
+		return
+	}
+	only := h.sorted[0]
+	isNewest := state.Newest == only.Sequence && state.Deliveries == only.Delivery
+	isFirst := state.Floor+1 >= only.Sequence || state.DeliveryFloor+1 >= only.Delivery
+	if isNewest && (state.Unacknowledged == 0 || state.Unacknowledged == 1 && isFirst) {
 		h.hasGap = false
 		h.missing = 0
 	}
@@ -81,8 +89,11 @@ func (h *heldMessages) mayStillArrive(state State) bool {
 
 // remove forgets messages, which must be sorted.
 func (h *heldMessages) remove(messages []Message) {
-	h.sorted = slices.DeleteFunc(h.sorted, func(held Message) bool {
-		_, isAmong := slices.BinarySearchFunc(messages, held.Sequence, compareSequence)
-		return isAmong
-	})
+	h.sorted = slices.DeleteFunc(h.sorted, func(held Message) bool { return hasSequence(messages, held.Sequence) })
+}
+
+// hasSequence reports whether sorted messages include the one with this sequence.
+func hasSequence(messages []Message, sequence uint64) bool {
+	_, isAmong := slices.BinarySearchFunc(messages, sequence, compareSequence)
+	return isAmong
 }

@@ -15,6 +15,10 @@ type Config struct {
 	Batch int
 	// Timeout limits each transaction.
 	Timeout time.Duration
+	// Concurrency is the most transactions at a time. It is at least 1.
+	Concurrency int
+	// TimeLimit is how long an event may keep failing before it becomes a dead letter, or 0 if there is no limit.
+	TimeLimit time.Duration
 }
 
 // phase is the stage of a turn. A turn is the time from taking the lease until the process has given its messages back.
@@ -29,7 +33,7 @@ const (
 	starting
 	// pulling receives and handles messages.
 	pulling
-	// draining waits for the last messages of the pull, and for the running transaction.
+	// draining waits for the last messages of the pull, and for the running transactions.
 	draining
 )
 
@@ -49,9 +53,10 @@ type Process struct {
 	// turn is set while the phase is pulling or draining.
 	turn *turn
 
-	checks checks
-	lease  lease
-	work   work
+	checks   checks
+	lease    lease
+	work     work
+	failures failures
 
 	// silences counts the turns in a row that ended because NATS was silent or the connection was lost.
 	silences int
@@ -61,7 +66,7 @@ type Process struct {
 
 // New returns a process at the time 0.
 func New(config Config) *Process {
-	return &Process{config: config, work: work{batchSize: 1}}
+	return &Process{config: config, work: work{batchSize: 1}, failures: failures{bySequence: map[uint64]*failure{}}}
 }
 
 // SetTime sets the time since the process began. Call it before each report.
@@ -80,7 +85,7 @@ func (p *Process) Decide() (actions []Action, wakeAt time.Duration) {
 	return actions, p.wakeAt
 }
 
-// Stop lets the running transaction finish, gives the messages back, and begins nothing new.
+// Stop lets the running transactions finish, gives the messages back, and begins nothing new.
 func (p *Process) Stop() {
 	p.isStopping = true
 	p.endTurn(0)
@@ -88,7 +93,7 @@ func (p *Process) Stop() {
 
 // IsDone reports whether the process has stopped, and no transaction runs or holds a message.
 func (p *Process) IsDone() bool {
-	return p.isStopping && p.phase == waiting && p.work.kind == noWork
+	return p.isStopping && p.phase == waiting && len(p.work.jobs) == 0
 }
 
 // isDue reports whether a time has come. Otherwise it asks for a decision at that time.

@@ -72,12 +72,14 @@ func (a arguments) duration(name string) time.Duration {
 }
 
 func (a arguments) state() State {
-	return State{Newest: uint64(a.number("newest")), Deliveries: uint64(a.number("deliveries")), Floor: uint64(a.number("floor")), Unacknowledged: a.number("unacked")}
+	return State{Newest: uint64(a.number("newest")), Deliveries: uint64(a.number("deliveries")), Floor: uint64(a.number("floor")),
+		DeliveryFloor: uint64(a.number("delivery-floor")), Unacknowledged: a.number("unacked")}
 }
 
 func (a arguments) view() View {
 	return View{State: a.state(), Link: a["link"], Subjects: strings.Split(cmp.Or(a["subjects"], "a.*"), ","),
 		Unwanted:   strings.FieldsFunc(a["unwanted"], func(r rune) bool { return r == ',' }),
+		NewestMark: a["mark"], Window: cmp.Or(a.number("window"), 1000),
 		HasRetries: a["retries"] != "", MaxPull: cmp.Or(a.number("max-pull"), 32), MaxExpiry: a.duration("max-expiry")}
 }
 
@@ -89,7 +91,8 @@ func (s *story) run(words []string) []string {
 	}
 	switch words[0] {
 	case "process":
-		*s = story{T: s.T, core: New(Config{Batch: cmp.Or(args.number("batch"), 1), Timeout: 4 * time.Second})}
+		*s = story{T: s.T, core: New(Config{Batch: cmp.Or(args.number("batch"), 1), Timeout: 4 * time.Second,
+			Concurrency: cmp.Or(args.number("concurrency"), 1), TimeLimit: args.duration("limit")})}
 	case "start":
 		s.run(append([]string{"process"}, words[1:]...))
 		s.run([]string{"checked"})
@@ -124,8 +127,11 @@ func (s *story) report(words []string, args arguments) {
 		s.core.LeaseFailed()
 	case "receive":
 		for _, word := range words[1:] {
+			word, lane, _ := strings.Cut(word, "@")
+			key, row, _ := strings.Cut(lane, "+")
 			numbers, subject, _ := strings.Cut(word, ":")
-			m := Message{Subject: cmp.Or(subject, "a.x")}
+			sequence, _, _ := strings.Cut(numbers, "/")
+			m := Message{Subject: cmp.Or(subject, "a.x"), Key: key, Row: cmp.Or(row, sequence)}
 			if _, err := fmt.Sscanf(numbers, "%d/%d", &m.Sequence, &m.Delivery); err != nil {
 				s.Fatal(err)
 			}
@@ -144,21 +150,25 @@ func (s *story) report(words []string, args arguments) {
 	case "inspect-failed":
 		s.core.Inspected(nil)
 	case "handled":
-		s.core.Handled(Failure(words[1]), args.duration("took"))
+		s.core.Handled(s.chooseJob(args), Failure(words[1]), args.duration("took"))
 	case "saved":
-		s.core.Saved(words[1] == "yes")
+		s.core.Saved(s.chooseJob(args), words[1] == "yes")
 	case "offered":
 		s.verdict = Verdict(words[1])
-		s.core.Offered(args.number("dropped"), s.verdict)
+		s.core.Offered(s.chooseJob(args), args.number("dropped"), s.verdict)
 	case "retried":
 		s.core.Retried(words[1] == "yes")
 	case "overdue":
-		s.core.Overdue()
+		s.core.Overdue(s.chooseJob(args))
 	case "stop":
 		s.core.Stop()
 	default:
 		s.Fatalf("unknown command %q", words[0])
 	}
+}
+
+func (s *story) chooseJob(args arguments) uint64 {
+	return cmp.Or(uint64(args.number("job")), s.core.work.jobs[0].id)
 }
 
 func (s *story) parseMillis(word string) time.Duration {
@@ -203,7 +213,7 @@ func (s *story) idle(duration time.Duration) []string {
 				case Lease:
 					s.core.Leased(true)
 				case Offer:
-					s.core.Offered(0, s.verdict)
+					s.core.Offered(s.chooseJob(nil), 0, s.verdict)
 				case Check:
 					if len(action.Drop) > 0 {
 						return []string{fmt.Sprintf("+%d %s", (s.now - began).Milliseconds(), describe(action))}
@@ -237,9 +247,11 @@ func describe(action Action) string {
 	case Pull:
 		return fmt.Sprintf("pull %d for %d", action.Count, action.Expiry.Milliseconds())
 	case Handle:
-		return describeMessages("handle", action.Messages...)
+		return describeMessages("handle", action.Messages...) + describeSeen(action.Seen)
 	case Save:
-		return describeMessages("save", action.Message)
+		return describeMessages("save "+string(action.Reason), action.Message) + describeSeen(action.Seen)
+	case Split:
+		return "split"
 	case Offer:
 		return describeMessages("offer", action.Messages...)
 	case Ack:
@@ -255,7 +267,7 @@ func describe(action Action) string {
 	case Explain:
 		return strings.TrimSpace("explain " + string(action.Cause) + " " + action.Subject)
 	}
-	return map[Action]string{Inspect{}: "inspect", EndPull{}: "end-pull", Retry{}: "retry", Split{}: "split", GiveUp{}: "give-up"}[action]
+	return map[Action]string{Inspect{}: "inspect", EndPull{}: "end-pull", Retry{}: "retry", GiveUp{}: "give-up"}[action]
 }
 
 func describeMessages(verb string, messages ...Message) string {
@@ -263,4 +275,11 @@ func describeMessages(verb string, messages ...Message) string {
 		verb += fmt.Sprint(" ", m.Sequence)
 	}
 	return verb
+}
+
+func describeSeen(sequences []uint64) string {
+	if len(sequences) == 0 {
+		return ""
+	}
+	return " seen " + strings.Trim(fmt.Sprint(sequences), "[]")
 }

@@ -38,6 +38,8 @@ type turn struct {
 	// offerAt is the earliest time to ask again about a message of another subject.
 	offerAt      time.Duration
 	isInspecting bool
+	// recordedUpTo is the sequence up to which committed transactions have recorded all held messages: see Handle.Seen.
+	recordedUpTo uint64
 	// hasReceived is true if a message has arrived since the lease was last renewed.
 	hasReceived bool
 	isDrained   bool
@@ -47,6 +49,7 @@ func (t *turn) isBusy() bool { return t.hasReceived || len(t.held.sorted) > 0 }
 
 func (p *Process) beginTurn() {
 	p.phase = pulling
+	p.failures.forgetUpTo(p.checks.view.State.Floor)
 	p.turn = &turn{
 		held:          newHeldMessages(p.checks.view.State),
 		inspectAt:     p.now + inspectInterval,
@@ -81,7 +84,7 @@ func (p *Process) decidePull() {
 		return
 	}
 	t := p.turn
-	if t.held.hasGap && (len(t.held.sorted) != 1 || p.work.kind != noWork) {
+	if t.held.hasGap && (len(t.held.sorted) != 1 || len(p.work.jobs) > 0) {
 		p.endAtGap()
 		return
 	}
@@ -127,7 +130,7 @@ func (p *Process) decideGiveBack() {
 	if t == nil {
 		return
 	}
-	if t.isDrained && !t.isInspecting && (p.work.kind == noWork || p.work.isOverdue) {
+	if t.isDrained && !t.isInspecting && p.work.countOverdue() == len(p.work.jobs) {
 		if len(t.held.sorted) > 0 {
 			p.emit(GiveBack{Messages: t.held.sorted})
 		}

@@ -6,34 +6,12 @@ import (
 )
 
 const (
-	// maxRejections is how many times in a row Postgres must reject an event's values before the event becomes a dead letter.
-	maxRejections = 5
-	// A failed event is tried again after firstDelay. The delay doubles up to maxDelay.
-	firstDelay = 100 * time.Millisecond
-	maxDelay   = time.Minute
 	// yieldPause is longer than leasePollInterval, so the process that a message is for gets the lease.
 	yieldPause = 300 * time.Millisecond
 	// offerInterval is how often a process asks about a message that nobody wants.
 	offerInterval = time.Second
-	// While dead letters and new events both wait, the dead letters get the first retryShare of each second.
+	// Without concurrency, dead letters and new events take turns. The dead letters get the first retryShare of each second.
 	retryShare = 750 * time.Millisecond
-)
-
-// Failure says how an attempt has failed.
-type Failure string
-
-// These are the kinds of failure.
-const (
-	// None means that the transaction is committed.
-	None Failure = "ok"
-	// Transient is any failure that waiting may end.
-	Transient Failure = "transient"
-	// Rejected means that Postgres or its driver has refused a value.
-	Rejected Failure = "rejected"
-	// Malformed means that the event can never be handled.
-	Malformed Failure = "malformed"
-	// Unlinked means that the database or the durable consumer has changed since the last check. The event has had no attempt.
-	Unlinked Failure = "unlinked"
 )
 
 // Verdict is the database's answer about a message of another subject.
@@ -48,123 +26,146 @@ const (
 	Unknown Verdict = "unknown"
 )
 
-type workKind int
+// RetryJob is the id of the transaction that retries a dead letter. The id of any other is the sequence of its first message.
+const RetryJob = 0
 
-const (
-	noWork workKind = iota
-	handling
-	saving
-	offering
-	retrying
-)
-
-// work is the state of the process's transactions. One runs at a time.
-type work struct {
-	kind workKind
-	// messages are those of the running transaction.
+// job is a running transaction.
+type job struct {
+	id       uint64
 	messages []Message
-	// isOverdue is true if the running transaction has outlasted its timeout.
-	isOverdue  bool
+	// isOldest is true if no older message was held when the job began.
+	isOldest bool
+	// isOverdue is true if the transaction has outlasted its timeout.
+	isOverdue bool
+	// turn is the one in which the job began, and newestHeld is the sequence of the newest message that was held then.
+	turn       *turn
+	newestHeld uint64
+	// seen is the value for Handle.Seen.
+	seen []uint64
+}
+
+// work is the state of the process's transactions.
+type work struct {
+	jobs       []*job
 	hasRetries bool
 	// batchSize is the most events in the next transaction.
 	batchSize int
-	failures  failureStreak
 	// lastAcked is the sequence of the message that was acknowledged last, and lastAckedCount is how often in a row.
 	lastAcked      uint64
 	lastAckedCount int
 }
 
-// failureStreak counts the consecutive failures of one message that were of the same kind: rejections, or other errors.
-// JetStream's count of deliveries can't be used for that, since an outage raises it, too.
-type failureStreak struct {
-	sequence    uint64
-	isRejection bool
-	count       int
+func (w *work) findJob(id uint64) int {
+	return slices.IndexFunc(w.jobs, func(j *job) bool { return j.id == id })
 }
 
-func (f *failureStreak) add(sequence uint64, isRejection bool) {
-	if sequence != f.sequence || isRejection != f.isRejection {
-		*f = failureStreak{sequence: sequence, isRejection: isRejection}
+// endJob returns the job that has ended.
+func (w *work) endJob(id uint64) *job {
+	i := w.findJob(id)
+	ended := w.jobs[i]
+	w.jobs = slices.Delete(w.jobs, i, i+1)
+	return ended
+}
+
+func (w *work) isRunning(m Message) bool {
+	return slices.ContainsFunc(w.jobs, func(j *job) bool { return hasSequence(j.messages, m.Sequence) })
+}
+
+func (w *work) countOverdue() (count int) {
+	for _, j := range w.jobs {
+		if j.isOverdue {
+			count++
+		}
 	}
-	f.count++
+	return count
 }
-
-func (f *failureStreak) isHopeless() bool { return f.isRejection && f.count >= maxRejections }
-
-func (f *failureStreak) delay() time.Duration { return min(firstDelay<<min(f.count-1, 16), maxDelay) }
 
 func (p *Process) decideWork() {
-	if p.work.kind != noWork || p.isStopping {
-		return
+	for len(p.work.jobs) < p.config.Concurrency && !p.isStopping && p.beginNextJob() {
 	}
-	hasEvents := p.phase == pulling && p.turn.held.isProven() && len(p.turn.held.sorted) > 0
-	isTimeForEvents := hasEvents && p.isOwn(p.turn.held.sorted[0]) && p.now%time.Second >= retryShare
-	if p.work.hasRetries && p.checks.isReady && p.phase != draining && !isTimeForEvents {
-		p.beginWork(retrying, nil, Retry{})
-		return
+}
+
+// beginNextJob reports whether it has found something to do.
+func (p *Process) beginNextJob() bool {
+	var held []Message
+	if p.phase == pulling && p.turn.held.isProven() {
+		held = p.turn.held.sorted
 	}
-	if !hasEvents {
-		return
+	hasEvents := len(held) > 0 && p.isOwn(held[0])
+	isTimeForEvents := hasEvents && p.config.Concurrency == 1 && p.now%time.Second >= retryShare
+	if p.work.hasRetries && p.checks.isReady && p.phase != draining && !isTimeForEvents && p.work.findJob(RetryJob) < 0 {
+		p.work.jobs = append(p.work.jobs, &job{id: RetryJob})
+		p.emit(Retry{})
+		return true
 	}
+	if hasEvents {
+		return p.beginBatch(held)
+	}
+	if len(held) == 0 || p.work.isRunning(held[0]) || !p.isDue(p.turn.offerAt) {
+		return false
+	}
+	others := slices.DeleteFunc(slices.Clone(held), p.isOwn)
+	p.beginJob(others)
+	p.emit(Offer{Messages: others})
+	return true
+}
+
+func (p *Process) beginBatch(held []Message) bool {
+	batch := p.chooseBatch(held)
+	if len(batch) > 0 {
+		p.emit(Handle{Messages: batch, Seen: p.beginJob(batch).seen})
+	} else if len(p.work.jobs) == p.work.countOverdue() && len(held) >= p.checks.view.Window {
+		p.emit(Explain{Cause: FullWindow})
+	}
+	return len(batch) > 0
+}
+
+// beginJob takes messages of the current turn, whose order must be proven.
+func (p *Process) beginJob(messages []Message) *job {
 	held := p.turn.held.sorted
-	// To keep the order, a batch ends before the first message that is for another process.
-	own := 0
-	for own < min(len(held), p.work.batchSize) && p.isOwn(held[own]) {
-		own++
+	j := &job{id: messages[0].Sequence, messages: messages, turn: p.turn, newestHeld: held[len(held)-1].Sequence}
+	j.isOldest = held[0].Sequence == j.id
+	p.work.jobs = append(p.work.jobs, j)
+	if p.config.Concurrency == 1 {
+		return j
 	}
-	if own > 0 {
-		batch := slices.Clone(held[:own])
-		p.beginWork(handling, batch, Handle{Messages: batch})
-	} else if p.isDue(p.turn.offerAt) {
-		others := slices.DeleteFunc(slices.Clone(held), p.isOwn)
-		p.beginWork(offering, others, Offer{Messages: others})
+	first, _ := slices.BinarySearchFunc(held, p.turn.recordedUpTo+1, compareSequence)
+	for _, m := range held[first:] {
+		if !hasSequence(messages, m.Sequence) {
+			j.seen = append(j.seen, m.Sequence)
+		}
 	}
-}
-
-func (p *Process) beginWork(kind workKind, messages []Message, action Action) {
-	p.work.kind = kind
-	p.work.messages = messages
-	p.emit(action)
-}
-
-// endWork returns the messages of the transaction that has ended.
-func (p *Process) endWork() []Message {
-	messages := p.work.messages
-	p.work.kind = noWork
-	p.work.messages = nil
-	p.work.isOverdue = false
-	return messages
+	return j
 }
 
 // Overdue reports that a handler still runs after its timeout. Postgres has freed its locks, so another process can take over.
-func (p *Process) Overdue() {
-	p.work.isOverdue = true
+func (p *Process) Overdue(id uint64) {
+	p.work.jobs[p.work.findJob(id)].isOverdue = true
 	p.yieldTurn(0)
 }
 
 // Handled reports how an attempt has ended, and how long its transaction took.
-func (p *Process) Handled(failure Failure, duration time.Duration) {
-	batch := p.endWork()
-	if failure == None {
+func (p *Process) Handled(id uint64, kind Failure, duration time.Duration) {
+	attempt := p.work.endJob(id)
+	batch := attempt.messages
+	if kind == None {
 		p.adaptBatchSize(len(batch), duration)
-		p.acknowledge(batch)
+		p.finishJob(attempt)
 		return
 	}
-	if failure == Unlinked {
+	if kind == Unlinked {
 		p.endTurn(gapPause)
 		return
 	}
-	// Single events isolate the cause.
 	p.work.batchSize = 1
 	if len(batch) > 1 {
-		p.emit(Split{})
-		return
-	}
-	p.work.failures.add(batch[0].Sequence, failure == Rejected)
-	if failure == Malformed || p.work.failures.isHopeless() {
-		p.beginWork(saving, batch, Save{Message: batch[0]})
+		p.splitBatch(batch)
+	} else if reason := p.judgeFailure(attempt, kind); reason != "" {
+		attempt.isOverdue = false
+		p.work.jobs = append(p.work.jobs, attempt)
+		p.emit(Save{Message: batch[0], Reason: reason, Seen: attempt.seen})
 	} else {
-		p.postpone()
+		p.postpone(batch[0])
 	}
 }
 
@@ -177,25 +178,19 @@ func (p *Process) adaptBatchSize(events int, duration time.Duration) {
 	}
 }
 
-// Saved reports whether the dead letter is committed.
-func (p *Process) Saved(isCommitted bool) {
-	messages := p.endWork()
+// Saved reports whether a dead letter is committed.
+func (p *Process) Saved(id uint64, isCommitted bool) {
+	save := p.work.endJob(id)
 	if isCommitted {
-		p.acknowledge(messages)
+		p.finishJob(save)
 	} else {
-		p.postpone()
+		p.postpone(save.messages[0])
 	}
 }
 
-func (p *Process) postpone() {
-	delay := p.work.failures.delay()
-	p.emit(Postpone{Delay: delay})
-	p.endTurn(delay)
-}
-
 // Offered reports how many of the first messages are dropped. If there are none, the verdict is that on the first message.
-func (p *Process) Offered(dropped int, verdict Verdict) {
-	messages := p.endWork()
+func (p *Process) Offered(id uint64, dropped int, verdict Verdict) {
+	messages := p.work.endJob(id).messages
 	if dropped > 0 {
 		p.acknowledge(messages[:dropped])
 	} else if verdict == Wanted {
@@ -211,8 +206,14 @@ func (p *Process) Offered(dropped int, verdict Verdict) {
 
 // Retried reports whether more dead letters may await a retry.
 func (p *Process) Retried(hasMore bool) {
-	p.endWork()
+	p.work.endJob(RetryJob)
 	p.work.hasRetries = hasMore
+}
+
+// finishJob is for a job whose transaction is committed.
+func (p *Process) finishJob(j *job) {
+	j.turn.recordedUpTo = max(j.turn.recordedUpTo, j.newestHeld)
+	p.acknowledge(j.messages)
 }
 
 func (p *Process) acknowledge(messages []Message) {
@@ -220,6 +221,7 @@ func (p *Process) acknowledge(messages []Message) {
 	if p.turn != nil { // an overdue transaction outlives its turn
 		p.turn.held.remove(messages)
 	}
+	p.failures.forget(messages)
 	last := messages[len(messages)-1].Sequence
 	if last != p.work.lastAcked {
 		p.work.lastAcked = last

@@ -56,8 +56,9 @@ class Checks {
 
   /** @param {View} view */
   succeeded(view) {
-    const { now, turns, work } = this.#core
+    const { failures, now, turns, work } = this.#core
     if (turns.phase === 'pulling' && view.link !== this.#view?.link) turns.end(0)
+    if (view.newestMark && view.newestMark !== this.#view?.newestMark) failures.endBackoffs() // the database looks for set-aside events only during an attempt
     this.#unwantedSince = new Map(view.unwanted.map((filter) => [filter, this.#unwantedSince.get(filter) ?? now]))
     this.#view = view
     this.#isRunning = false

@@ -42,12 +42,15 @@ class HeldMessages {
   }
 
   /**
-   * Restores the proof if exactly one message is held, it is the newest delivery, and at most one message is unacknowledged.
+   * Restores the proof if exactly one message is held, it is the newest delivery, and no earlier one awaits an ack.
    * @param {State} state
    */
   proveOnlyMessage(state) {
+    if (this.sorted.length !== 1) return
     const [only] = this.sorted
-    if (this.sorted.length === 1 && state.unacknowledged <= 1 && state.newest === only.sequence && state.deliveries === only.delivery) {
+    const isNewest = state.newest === only.sequence && state.deliveries === only.delivery
+    const isFirst = state.floor + 1 >= only.sequence || state.deliveryFloor + 1 >= only.delivery
+    if (isNewest && (state.unacknowledged === 0 || (state.unacknowledged === 1 && isFirst))) {
       this.hasGap = false
       this.#missing = 0
     }

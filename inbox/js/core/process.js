@@ -1,12 +1,13 @@
 // The core decides what a process of a consumer pulls, handles, acknowledges, gives back or waits for. It does no I/O, and reads no
 // clock. ../../internal/core is the same in Go, and the stories in ../../testdata test both.
-/** @import { Action } from './types.js' */
+/** @import { Action, Config } from './types.js' */
 const { Checks } = require('./checks.js')
+const { Failures } = require('./failures.js')
 const { Lease } = require('./lease.js')
 const { Turns } = require('./turn.js')
 const { Work } = require('./work.js')
 
-// Core is the state of one running consumer. The caller sets now, reports to one of the four parts what has happened, and calls decide.
+// Core is the state of one running consumer. The caller sets now, reports to one of the parts what has happened, and calls decide.
 class Core {
   // The milliseconds since the process began.
   now = 0
@@ -16,10 +17,12 @@ class Core {
   /** @type {Action[]} */
   #actions = []
 
-  /** @param {{ batch: number, timeoutMillis: number }} config */
+  /** @param {Config} config */
   constructor(config) {
     /** @type {Checks} */
     this.checks = new Checks(this)
+    /** @type {Failures} */
+    this.failures = new Failures(this, config)
     /** @type {Lease} */
     this.lease = new Lease(this)
     /** @type {Turns} */
@@ -39,7 +42,7 @@ class Core {
     return { actions: this.#actions.splice(0), wakeAt: this.#wakeAt }
   }
 
-  // Lets the running transaction finish, gives the messages back, and begins nothing new.
+  // Lets the running transactions finish, gives the messages back, and begins nothing new.
   stop() {
     this.isStopping = true
     this.turns.end(0)
@@ -47,7 +50,7 @@ class Core {
 
   // True if the process has stopped, and no transaction runs or holds a message.
   get isDone() {
-    return this.isStopping && this.turns.phase === 'waiting' && !this.work.isRunning
+    return this.isStopping && this.turns.phase === 'waiting' && this.work.count === 0
   }
 
   /**

@@ -26,6 +26,8 @@ class Turn {
   extendAt = 0
   // The earliest time to ask again about a message of another subject.
   offerAt = 0
+  // The sequence up to which committed transactions have recorded all held messages: see Job.seen.
+  recordedUpTo = 0
   isInspecting = false
   isDrained = false
 
@@ -52,9 +54,9 @@ class Turns {
   // The earliest time for the next turn.
   resumeAt = 0
   // The turn of the phases pulling and draining, or otherwise the last one.
-  current = new Turn({ newest: 0, deliveries: 0, floor: 0, unacknowledged: 0 }, 0, 0)
-  // The limits of a pull, as of the last check.
-  limits = { maxPull: 1, maxExpiryMillis: 0 }
+  current = new Turn({ newest: 0, deliveries: 0, floor: 0, deliveryFloor: 0, unacknowledged: 0 }, 0, 0)
+  // The limits of the durable consumer, as of the last check.
+  limits = { maxPull: 1, maxExpiryMillis: 0, window: 1 }
   // True if a message has arrived since the lease was last renewed.
   hasReceived = false
   // Counts the turns in a row that ended because NATS was silent or the connection was lost.
@@ -83,6 +85,7 @@ class Turns {
   /** @param {State} start */
   begin(start) {
     this.phase = 'pulling'
+    this.#core.failures.forgetUpTo(start.floor)
     this.current = new Turn(start, this.#core.now, this.#timeoutMillis)
     this.hasReceived = false
   }
@@ -114,7 +117,7 @@ class Turns {
     if (this.phase !== 'pulling') return
     const core = this.#core
     const turn = this.current
-    if (turn.held.hasGap && (turn.held.sorted.length !== 1 || core.work.isRunning)) {
+    if (turn.held.hasGap && (turn.held.sorted.length !== 1 || core.work.count > 0)) {
       this.#endAtGap()
       return
     }
@@ -155,7 +158,7 @@ class Turns {
     const core = this.#core
     const turn = this.current
     const messages = turn.held.sorted
-    if (turn.isDrained && !turn.isInspecting && !core.work.isRunning) {
+    if (turn.isDrained && !turn.isInspecting && core.work.count === 0) {
       if (messages.length > 0) core.emit({ type: 'give-back', messages })
       this.phase = 'waiting'
     } else if (messages.length > 0 && core.isDue(turn.extendAt)) {

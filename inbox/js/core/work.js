@@ -1,135 +1,153 @@
 /** @import { Core } from './process.js' */
-/** @import { Action, Failure, Message, Verdict } from './types.js' */
+/** @import { Config, Failure, Job, Message, Verdict } from './types.js' */
+const { chooseBatch } = require('./lanes.js')
 const { gapPause, outagePause, yieldPause } = require('./pauses.js')
 
-// How many times in a row Postgres must reject an event's values before the event becomes a dead letter.
-const maxRejections = 5
-// A failed event is tried again after the first delay. The delay doubles up to the maximum.
-const firstDelayMillis = 100
-const maxDelayMillis = 60_000
 // How often a process asks about a message that nobody wants.
 const offerIntervalMillis = 1_000
-// While dead letters and new events both wait, the dead letters get this much at the beginning of each second.
+// Without concurrency, dead letters and new events take turns. The dead letters get this much at the beginning of each second.
 const retryShareMillis = 750
 
-// FailureStreak counts the consecutive failures of one message that were of the same kind: rejections, or other errors.
-// JetStream's count of deliveries can't be used for that, since an outage raises it, too.
-class FailureStreak {
-  #sequence = 0
-  #isRejection = false
-  #count = 0
-
-  /**
-   * @param {number} sequence
-   * @param {boolean} isRejection
-   */
-  add(sequence, isRejection) {
-    this.#count = sequence === this.#sequence && isRejection === this.#isRejection ? this.#count + 1 : 1
-    this.#sequence = sequence
-    this.#isRejection = isRejection
-  }
-
-  get isHopeless() {
-    return this.#isRejection && this.#count >= maxRejections
-  }
-
-  get delayMillis() {
-    return Math.min(firstDelayMillis * 2 ** (this.#count - 1), maxDelayMillis)
-  }
-}
-
-// Work is the state of the process's transactions. One runs at a time.
+// Work is the state of the process's transactions.
 class Work {
   #core
   #config
-  isRunning = false
   /**
-   * Those of the running transaction.
-   * @type {Message[]}
+   * The running transactions that have messages, by their ids.
+   * @type {Map<number, Job>}
    */
-  #messages = []
+  jobs = new Map()
+  /**
+   * The sequences of their messages.
+   * @type {Set<number>}
+   */
+  #running = new Set()
+  #isRetrying = false
   hasRetries = false
   // The most events in the next transaction.
   #batchSize = 1
-  #failures = new FailureStreak()
   // The sequence of the message that was acknowledged last, and how often in a row.
   #lastAcked = { sequence: 0, count: 0 }
 
   /**
    * @param {Core} core
-   * @param {{ batch: number, timeoutMillis: number }} config
+   * @param {Config} config
    */
   constructor(core, config) {
     this.#core = core
     this.#config = config
   }
 
+  // The number of running transactions.
+  get count() {
+    return this.jobs.size + Number(this.#isRetrying)
+  }
+
+  /** @param {Message} message */
+  isRunning({ sequence }) {
+    return this.#running.has(sequence)
+  }
+
   decide() {
+    while (this.count < this.#config.concurrency && !this.#core.isStopping) {
+      if (!this.#beginNext()) return
+    }
+  }
+
+  // Reports whether it has found something to do.
+  #beginNext() {
     const core = this.#core
     const { checks, turns } = core
-    if (this.isRunning || core.isStopping) return
     const held = turns.listProven() ?? []
-    const isTimeForEvents = held.length > 0 && checks.isOwn(held[0]) && core.now % 1000 >= retryShareMillis
-    if (this.hasRetries && checks.isReady && turns.phase !== 'draining' && !isTimeForEvents) {
-      this.#begin([], { type: 'retry' })
-      return
+    const hasEvents = held.length > 0 && checks.isOwn(held[0])
+    const isTimeForEvents = hasEvents && this.#config.concurrency === 1 && core.now % 1000 >= retryShareMillis
+    if (this.hasRetries && checks.isReady && turns.phase !== 'draining' && !isTimeForEvents && !this.#isRetrying) {
+      this.#isRetrying = true
+      core.emit({ type: 'retry' })
+      return true
     }
-    if (held.length === 0) return
-    // To keep the order, a batch ends before the first message that is for another process.
-    let own = 0
-    while (own < Math.min(held.length, this.#batchSize) && checks.isOwn(held[own])) own++
-    if (own > 0) {
-      const messages = held.slice(0, own)
-      this.#begin(messages, { type: 'handle', messages })
-    } else if (core.isDue(turns.current.offerAt)) {
-      const messages = held.filter((message) => !checks.isOwn(message))
-      this.#begin(messages, { type: 'offer', messages })
-    }
+    if (hasEvents) return this.#beginBatch(held)
+    if (held.length === 0 || this.isRunning(held[0]) || !core.isDue(turns.current.offerAt)) return false
+    const messages = held.filter((message) => !checks.isOwn(message))
+    this.#begin(messages, held)
+    core.emit({ type: 'offer', messages })
+    return true
+  }
+
+  /** @param {Message[]} held */
+  #beginBatch(held) {
+    const core = this.#core
+    const messages = chooseBatch(core, held, { batchSize: this.#batchSize, concurrency: this.#config.concurrency })
+    if (messages.length > 0) core.emit({ type: 'handle', messages, seen: this.#begin(messages, held).seen })
+    else if (this.count === 0 && held.length >= core.turns.limits.window) core.emit({ type: 'explain', cause: 'full-window' })
+    return messages.length > 0
   }
 
   /**
    * @param {Message[]} messages
-   * @param {Action} action
+   * @param {Message[]} held those of the current turn, whose order must be proven
    */
-  #begin(messages, action) {
-    this.isRunning = true
-    this.#messages = messages
-    this.#core.emit(action)
+  #begin(messages, held) {
+    const turn = this.#core.turns.current
+    /** @type {Job} */
+    const job = { messages, isOldest: held[0] === messages[0], turn, newestHeld: held[held.length - 1].sequence, seen: [] }
+    if (this.#config.concurrency > 1) {
+      const own = new Set(messages)
+      const unrecorded = held.slice(held.findLastIndex(({ sequence }) => sequence <= turn.recordedUpTo) + 1)
+      job.seen = unrecorded.filter((message) => !own.has(message)).map(({ sequence }) => sequence)
+    }
+    this.#add(job)
+    return job
   }
 
-  // Returns the messages of the transaction that has ended.
-  #end() {
-    const messages = this.#messages
-    this.isRunning = false
-    this.#messages = []
-    return messages
+  /** @param {Job} job */
+  #add(job) {
+    this.jobs.set(job.messages[0].sequence, job)
+    for (const { sequence } of job.messages) this.#running.add(sequence)
+  }
+
+  /**
+   * Returns the job that has ended.
+   * @param {number} id
+   */
+  #end(id) {
+    const job = /** @type {Job} */ (this.jobs.get(id))
+    this.jobs.delete(id)
+    for (const { sequence } of job.messages) this.#running.delete(sequence)
+    return job
   }
 
   /**
    * Reports how an attempt has ended, and how long its transaction took.
-   * @param {Failure} failure
+   * @param {number} id
+   * @param {Failure} kind
    * @param {number} durationMillis
    */
-  handled(failure, durationMillis) {
-    const batch = this.#end()
-    if (failure === 'ok') {
+  handled(id, kind, durationMillis) {
+    const core = this.#core
+    const attempt = this.#end(id)
+    const batch = attempt.messages
+    if (kind === 'ok') {
       this.#adaptBatchSize(batch.length, durationMillis)
-      this.#acknowledge(batch)
+      this.#finish(attempt)
       return
     }
-    if (failure === 'unlinked') {
-      this.#core.turns.end(gapPause)
+    if (kind === 'unlinked') {
+      core.turns.end(gapPause)
       return
     }
-    // Single events isolate the cause.
     this.#batchSize = 1
     if (batch.length > 1) {
-      this.#core.emit({ type: 'split' })
+      core.failures.split(batch)
       return
     }
-    this.#failures.add(batch[0].sequence, failure === 'rejected')
-    if (failure === 'malformed' || this.#failures.isHopeless) this.#begin(batch, { type: 'save', message: batch[0] })
-    else this.#postpone()
+    const reason = core.failures.judge(attempt, kind)
+    if (reason) {
+      this.#add(attempt)
+      core.emit({ type: 'save', message: batch[0], reason, seen: attempt.seen })
+    } else {
+      core.failures.postpone(batch[0])
+    }
   }
 
   /**
@@ -143,27 +161,25 @@ class Work {
     else if (durationMillis > timeoutMillis / 2) this.#batchSize = Math.max(Math.floor(events / 2), 1)
   }
 
-  /** @param {boolean} isCommitted says whether the dead letter is committed */
-  saved(isCommitted) {
-    const messages = this.#end()
-    if (isCommitted) this.#acknowledge(messages)
-    else this.#postpone()
-  }
-
-  #postpone() {
-    const { delayMillis } = this.#failures
-    this.#core.emit({ type: 'postpone', delayMillis })
-    this.#core.turns.end(delayMillis)
+  /**
+   * @param {number} id
+   * @param {boolean} isCommitted says whether a dead letter is committed
+   */
+  saved(id, isCommitted) {
+    const save = this.#end(id)
+    if (isCommitted) this.#finish(save)
+    else this.#core.failures.postpone(save.messages[0])
   }
 
   /**
    * Reports how many of the first messages are dropped. If there are none, the verdict is that on the first message.
+   * @param {number} id
    * @param {number} dropped
    * @param {Verdict} verdict
    */
-  offered(dropped, verdict) {
+  offered(id, dropped, verdict) {
     const core = this.#core
-    const messages = this.#end()
+    const { messages } = this.#end(id)
     if (dropped > 0) {
       this.#acknowledge(messages.slice(0, dropped))
     } else if (verdict === 'wanted') {
@@ -179,14 +195,21 @@ class Work {
 
   /** @param {boolean} hasMore says whether more dead letters may await a retry */
   retried(hasMore) {
-    this.#end()
+    this.#isRetrying = false
     this.hasRetries = hasMore
+  }
+
+  /** @param {Job} job one whose transaction is committed */
+  #finish({ messages, turn, newestHeld }) {
+    turn.recordedUpTo = Math.max(turn.recordedUpTo, newestHeld)
+    this.#acknowledge(messages)
   }
 
   /** @param {Message[]} messages */
   #acknowledge(messages) {
     this.#core.emit({ type: 'ack', messages })
     this.#core.turns.finish(messages)
+    this.#core.failures.forget(messages)
     const { sequence } = messages[messages.length - 1]
     this.#lastAcked = { sequence, count: sequence === this.#lastAcked.sequence ? this.#lastAcked.count + 1 : 1 }
   }

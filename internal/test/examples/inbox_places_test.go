@@ -173,7 +173,7 @@ func checkCopyThatHasTakenEvents(l *inboxLab) {
 	other.requireHandled("1 2 3")
 	l.awaitIdle("recorder")
 	l.stop(p)
-	l.exec(`insert into inbox_places select id, 4, 4 from inbox_durables`)
+	l.exec(`insert into inbox_places (durable, sequence, handled, delivery) select id, 4, '{4}', 4 from inbox_durables`)
 	original.Thaw()
 	l.runPrintedStatement(original, "inbox_read_again")
 	l.requireHandled("1 2 3")

@@ -59,7 +59,7 @@ func checkLimitsOnPulls(l *inboxLab) {
 
 // A schema tool drops the tables that it doesn't know, and leaves the functions.
 func checkDroppedTables(l *inboxLab) {
-	for _, tables := range []string{"inbox, dead_letters, inbox_leases, inbox_durables, inbox_subjects, inbox_announcements, inbox_places, inbox_pruning", "dead_letters"} {
+	for _, tables := range []string{"inbox, dead_letters, inbox_leases, inbox_durables, inbox_subjects, inbox_announcements, inbox_places, inbox_pruning, inbox_failures, inbox_marks", "dead_letters"} {
 		p := l.startRecorder()
 		l.exec(`drop table ` + tables + ` cascade`)
 		if p.Wait(patience) == 0 || !strings.Contains(p.Logs(), "inbox.sql") {

@@ -7,11 +7,23 @@ var brokenInbox = []guardedFault{
 		guard{"internal/test/examples", "TestInboxFlushesBeforeItAcknowledges"},
 	},
 	{
-		fault{"inbox: a handler gets the events of another subject", "inbox/internal/core/work.go", " && p.isOwn(held[own])", ""},
+		fault{"inbox: a handler gets the events of another subject", "inbox/internal/core/lanes.go", " || !p.isOwn(m)", ""},
 		guard{"internal/test/examples", "TestInboxInGo"},
 	},
 	{
 		fault{"inbox: a dead letter holds nothing", "inbox/inbox.sql", "if result is null and has_holders then", "if false then"},
+		guard{"internal/test/examples", "TestInboxInGo"},
+	},
+	{
+		fault{"inbox: an event passes an older one with its key", "inbox/internal/core/lanes.go", " || blocked.has(m)", ""},
+		guard{"internal/test/examples", "TestInboxKeepsEachKeyInOrderUnderFaults"},
+	},
+	{
+		fault{"inbox: the proof of order ignores missing messages", "inbox/internal/core/order.go", "return !h.hasGap && h.missing == 0", "return !h.hasGap"},
+		guard{"internal/test/examples", "TestInboxKeepsEachKeyInOrderUnderFaults"},
+	},
+	{
+		fault{"inbox: with concurrency, the place skips unhandled events", "inbox/internal/core/work.go", "j.seen = append(j.seen, m.Sequence)", "j.seen = nil"},
 		guard{"internal/test/examples", "TestInboxInGo"},
 	},
 	{
