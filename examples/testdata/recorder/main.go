@@ -1,7 +1,8 @@
 // Recorder runs the inbox for tests and benchmarks. It inserts each event's payload into the table effects, and ignores a unique
 // violation, as a careless handler might. It installs nothing. recorder.ts does the same in TypeScript.
 //
-// STREAM, SUBJECTS, DOMAIN, SCHEMA, TIMEOUT_MILLIS and BATCH are optional. With WHOLE_BATCH, it inserts a batch with one statement. With
+// STREAM, SUBJECTS, DOMAIN, SCHEMA, TIMEOUT_MILLIS, BATCH, CONCURRENCY, WINDOW and GIVE_UP_MILLIS are optional.
+// With WHOLE_BATCH, it inserts a batch with one statement. With
 // QUIET, it prints no outcomes. With ALL_SUBJECTS, it has no filter. With FROM_NOW, it skips older events. KEY_HEADER names the header with
 // the order key. It refuses events of the type malformed, and the types in insertEffect make it do other odd things.
 package main
@@ -32,7 +33,10 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	db, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
+	pool, err := pgxpool.ParseConfig(os.Getenv("DATABASE_URL"))
+	must(err)
+	pool.MaxConns += int32(readNumber("CONCURRENCY"))
+	db, err := pgxpool.NewWithConfig(ctx, pool)
 	must(err)
 	nc, err := nats.Connect(os.Getenv("NATS_URL"), nats.MaxReconnects(-1), nats.ReconnectWait(100*time.Millisecond))
 	must(err)
@@ -42,7 +46,8 @@ func main() {
 	}
 	must(err)
 	consumer := inbox.Consumer{Name: "recorder", Stream: cmp.Or(os.Getenv("STREAM"), "EVENTS"), Subject: "events.order.placed", DB: db,
-		Schema: os.Getenv("SCHEMA"), Batch: readNumber("BATCH"), Timeout: time.Duration(readNumber("TIMEOUT_MILLIS")) * time.Millisecond}
+		Schema: os.Getenv("SCHEMA"), Batch: readNumber("BATCH"), Timeout: time.Duration(readNumber("TIMEOUT_MILLIS")) * time.Millisecond,
+		Concurrency: readNumber("CONCURRENCY"), Window: readNumber("WINDOW"), GiveUpAfter: time.Duration(readNumber("GIVE_UP_MILLIS")) * time.Millisecond}
 	if os.Getenv("WHOLE_BATCH") != "" {
 		consumer.DoBatch = insertEffects
 	} else {
@@ -70,6 +75,8 @@ func insertEffect(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
 		return fmt.Errorf("check the type: %w", inbox.ErrMalformed)
 	case "panic":
 		panic("a bug")
+	case "hang":
+		time.Sleep(time.Hour)
 	case "insert after a rollback":
 		_, _ = tx.Exec(ctx, `rollback`)
 	case "insert after a failed commit":

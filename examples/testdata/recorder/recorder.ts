@@ -6,6 +6,7 @@ import { parseNatsURL } from './nats-url.js'
 
 async function insertEffect(tx: pg.PoolClient, { data, header, subject, type }: Event<unknown>): Promise<void> {
   if (type === 'panic') throw new Error('a bug')
+  if (type === 'hang') await new Promise(() => {})
   if (type === 'insert after a rollback') void tx.query('rollback') // so the insert waits in the client's queue
   if (type === 'insert after a failed commit') await tx.query('commit').catch(() => {})
   if (type === 'NUL in the statement') await tx.query("select '\0'")
@@ -24,7 +25,8 @@ async function insertEffects(tx: pg.PoolClient, events: Event<unknown>[]): Promi
   await tx.query('insert into effects (payload) select unnest($1::jsonb[])', [events.map(({ data }) => data)])
 }
 
-const db = new pg.Pool({ connectionString: process.env.DATABASE_URL })
+const concurrency = Number(process.env.CONCURRENCY ?? 0)
+const db = new pg.Pool({ connectionString: process.env.DATABASE_URL, max: 10 + concurrency })
 db.on('error', (err) => console.error(err.message))
 const nc = await connect({ ...parseNatsURL(process.env.NATS_URL), maxReconnectAttempts: -1, reconnectTimeWait: 100 })
 const keyHeader = process.env.KEY_HEADER
@@ -41,6 +43,9 @@ await consume<unknown>(nc, {
   db,
   schema: process.env.SCHEMA,
   batch: Number(process.env.BATCH ?? 0),
+  concurrency,
+  window: Number(process.env.WINDOW ?? 0),
+  giveUpAfterMillis: Number(process.env.GIVE_UP_MILLIS ?? 0),
   timeoutMillis: Number(process.env.TIMEOUT_MILLIS ?? 0),
   ...(process.env.WHOLE_BATCH ? { handleBatch: insertEffects } : { handle: insertEffect }),
   onOutcome: process.env.QUIET ? undefined : ({ result, event }) => console.log('outcome', result, event.id),

@@ -1,6 +1,7 @@
 package examples
 
-// This file runs replicas of the recorder under seeded faults, and requires each effect once and in order.
+// This file runs replicas of the recorder under seeded faults, and requires each effect once and in order. With concurrency,
+// that is the order of each key.
 
 import (
 	"context"
@@ -23,12 +24,19 @@ import (
 // maxPause is how long a consumer may pause after a fault has ended.
 const maxPause = 20 * time.Second
 
+// trialKeys is the number of aggregates.
+const trialKeys = 7
+
+// trialWindow applies with concurrency.
+const trialWindow = 100
+
 // trialVariant describes the servers and the consumer of a trial.
 type trialVariant struct {
 	natsVersion string
 	nodes       int
 	retention   jetstream.RetentionPolicy
 	batch       int
+	concurrency int
 }
 
 // faultTrial has two replicas, each behind proxies of its own, and a publisher that never pauses.
@@ -41,6 +49,8 @@ type faultTrial struct {
 	replicas [2]replica
 	// released is the recorder of the last release.
 	released []string
+	// isInOrder turns the concurrency off, for the processes that start meanwhile.
+	isInOrder bool
 	// published is the number of the last event that the stream has acknowledged.
 	published atomic.Int64
 }
@@ -118,13 +128,24 @@ var inboxFaults = map[string]func(*faultTrial, *replica){
 			f.replicas[i].process.WaitLog("consuming")
 		}
 	},
+	// More events pass than the window has room for.
+	"failing key": func(f *faultTrial, _ *replica) {
+		f.exec(`insert into failing values (3)`)
+		f.awaitEffects(trialKeys * trialWindow)
+		f.exec(`delete from failing`)
+	},
 	"rollback, and a rolling deploy": func(f *faultTrial, _ *replica) {
-		for _, program := range [][]string{f.released, f.recorder} {
-			for i := range f.replicas {
-				f.stop(f.replicas[i].process)
-				f.start(&f.replicas[i], program)
-				f.awaitProgress()
-			}
+		// These are the steps of the changelog.
+		if f.concurrency > 1 {
+			f.isInOrder = true
+			f.deploy(f.recorder)
+			f.awaitCount(0, `select count(*) from dead_letters`)
+		}
+		f.deploy(f.released)
+		f.deploy(f.recorder)
+		if f.concurrency > 1 {
+			f.isInOrder = false
+			f.deploy(f.recorder)
 		}
 		// While the inbox has recent claims without a place, it can't notice a restore.
 		f.exec(`update inbox set handled_at = handled_at - interval '2 minutes' where stored_at is null`)
@@ -134,7 +155,13 @@ var inboxFaults = map[string]func(*faultTrial, *replica){
 func TestInboxKeepsOrderUnderFaults(t *testing.T) {
 	testenv.CI(t)
 	t.Parallel()
-	runFaultTrial(t, buildInboxInGo(t), trialVariant{nodes: 1, batch: 20})
+	runFaultTrial(t, buildInboxInGo(t), trialVariant{nodes: 1, batch: 20, concurrency: 1})
+}
+
+func TestInboxKeepsEachKeyInOrderUnderFaults(t *testing.T) {
+	testenv.CI(t)
+	t.Parallel()
+	runFaultTrial(t, buildInboxInGo(t), trialVariant{nodes: 1, batch: 5, concurrency: 4})
 }
 
 func TestInboxKeepsOrderUnderFaultsInAllVariants(t *testing.T) {
@@ -143,12 +170,14 @@ func TestInboxKeepsOrderUnderFaultsInAllVariants(t *testing.T) {
 	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
 		for _, version := range []string{"", testenv.OldestNATS} {
 			for _, v := range []trialVariant{
-				{version, 1, jetstream.LimitsPolicy, 1},
-				{version, 1, jetstream.WorkQueuePolicy, 20},
-				{version, 3, jetstream.LimitsPolicy, 20},
-				{version, 3, jetstream.WorkQueuePolicy, 1},
+				{version, 1, jetstream.LimitsPolicy, 1, 1},
+				{version, 1, jetstream.WorkQueuePolicy, 20, 1},
+				{version, 3, jetstream.LimitsPolicy, 20, 1},
+				{version, 3, jetstream.WorkQueuePolicy, 1, 1},
+				{version, 1, jetstream.LimitsPolicy, 1, 4},
+				{version, 3, jetstream.WorkQueuePolicy, 20, 4},
 			} {
-				t.Run(fmt.Sprintf("NATS %s, %d nodes, %s, batch %d", v.natsVersion, v.nodes, v.retention, v.batch), func(t *testing.T) {
+				t.Run(fmt.Sprintf("NATS %s, %d nodes, %s, batch %d, concurrency %d", v.natsVersion, v.nodes, v.retention, v.batch, v.concurrency), func(t *testing.T) {
 					t.Parallel()
 					runFaultTrial(t, programs, v)
 				})
@@ -167,6 +196,9 @@ func runFaultTrial(t *testing.T, programs inboxPrograms, variant trialVariant) {
 	if variant.retention != jetstream.LimitsPolicy {
 		delete(faults, "restore") // the stream no longer has the events
 	}
+	if variant.concurrency == 1 {
+		delete(faults, "failing key")
+	}
 	names := slices.Repeat(slices.Sorted(maps.Keys(faults)), testenv.Number(t, "INBOX_ROUNDS", 1))
 	f.random.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
 
@@ -181,7 +213,36 @@ func runFaultTrial(t *testing.T, programs inboxPrograms, variant trialVariant) {
 	}
 	stopPublisher()
 	t.Logf("%d events, %d faults", f.published.Load(), len(names))
-	f.requireNumberedEffects(int(f.published.Load()))
+	if variant.concurrency == 1 {
+		f.requireNumberedEffects(int(f.published.Load()))
+	} else {
+		f.requireEachKeyInOrder(int(f.published.Load()))
+	}
+}
+
+// requireEachKeyInOrder requires one effect for each of the events from 1 to n.
+func (s *shop) requireEachKeyInOrder(n int) {
+	s.Helper()
+	s.awaitCount(n, `select count(distinct payload -> 'n') from effects`)
+	s.require(n, `select count(*) from effects`)
+	s.require(0, `select count(*) from (select n, lag(n) over (partition by n % $1 order by number) as before
+		from (select (payload -> 'n')::int as n, number from effects) as e) as pairs where n < before`, trialKeys)
+	s.require(0, `select count(*) from dead_letters`)
+}
+
+// newKeyedEvent returns event n, which has one of trialKeys aggregates.
+func newKeyedEvent(n int64) *nats.Msg {
+	header := nats.Header{"ce-id": {fmt.Sprint(n)}, "ce-subject": {fmt.Sprint(n % trialKeys)}}
+	return &nats.Msg{Subject: "events.order.placed", Header: header, Data: fmt.Appendf(nil, `{"n": %d}`, n)}
+}
+
+// deploy replaces one replica after the other.
+func (f *faultTrial) deploy(program []string) {
+	for i := range f.replicas {
+		f.stop(f.replicas[i].process)
+		f.start(&f.replicas[i], program)
+		f.awaitProgress()
+	}
 }
 
 func setupFaultTrial(t *testing.T, programs inboxPrograms, variant trialVariant) *faultTrial {
@@ -190,9 +251,11 @@ func setupFaultTrial(t *testing.T, programs inboxPrograms, variant trialVariant)
 	f.postgres = testenv.OwnPostgres(t, map[string]string{"synchronous_commit": "off", "wal_writer_delay": "10s"})
 	f.inboxLab = newInboxLab(setupOn(t, f.postgres.URL("postgres")), programs, variant.batch)
 	f.servers = f.useNATSProcesses(variant.natsVersion, variant.nodes, variant.retention)
-	f.exec(`set synchronous_commit = local; create sequence attempts;
+	f.exec(`set synchronous_commit = local; create sequence attempts; create table failing (key int);
 		create function fail_sometimes() returns trigger language plpgsql as $$ begin
-			if nextval('public.attempts') % 300 = 0 then raise 'a passing error'; end if; return new; end $$;
+			if nextval('public.attempts') % 300 = 0 then raise 'a passing error'; end if;
+			if (new.payload -> 'n')::int % ` + fmt.Sprint(trialKeys) + ` in (table public.failing) then raise 'a lasting error'; end if;
+			return new; end $$;
 		create trigger fail_sometimes before insert on effects for each row execute function fail_sometimes()`)
 	for i := range f.replicas {
 		r := &f.replicas[i]
@@ -263,8 +326,14 @@ func (f *faultTrial) start(r *replica, program []string) {
 
 func (f *faultTrial) launch(r *replica, program []string) {
 	f.awaitJetStream()
-	r.process = f.startProgram(program, map[string]string{"DATABASE_URL": "postgres://postgres@" + r.toPostgres.Addr() + "/postgres",
-		"NATS_URL": "nats://" + r.toNATS.Addr(), "TIMEOUT_MILLIS": "1000", "QUIET": "1"})
+	env := map[string]string{"DATABASE_URL": "postgres://postgres@" + r.toPostgres.Addr() + "/postgres",
+		"NATS_URL": "nats://" + r.toNATS.Addr(), "TIMEOUT_MILLIS": "1000", "QUIET": "1"}
+	if f.concurrency > 1 && !f.isInOrder {
+		env["CONCURRENCY"] = fmt.Sprint(f.concurrency)
+		env["WINDOW"] = fmt.Sprint(trialWindow)
+		env["GIVE_UP_MILLIS"] = "2000"
+	}
+	r.process = f.startProgram(program, env)
 }
 
 // publishNext tries until the stream has the next event. If an answer is lost, the stream may get it twice. A message that the filter skips
@@ -273,7 +342,7 @@ func (f *faultTrial) publishNext(ctx context.Context) error {
 	n := f.published.Load() + 1
 	for {
 		attempt, cancel := context.WithTimeout(ctx, time.Second)
-		_, err := f.js.PublishMsg(attempt, &nats.Msg{Subject: "events.order.placed", Header: nats.Header{"ce-id": {fmt.Sprint(n)}}, Data: fmt.Appendf(nil, `{"n": %d}`, n)})
+		_, err := f.js.PublishMsg(attempt, newKeyedEvent(n))
 		cancel()
 		if err == nil || f.Context().Err() != nil {
 			f.published.Store(n)

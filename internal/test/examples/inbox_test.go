@@ -43,6 +43,8 @@ var inboxCases = map[string]func(*inboxLab){
 	"deleted or replayed first": checkFollowersOfDeletedAndReplayedLetters,
 	"own key and row versions":  checkOwnKeyAndVersions,
 	"handlers get own subjects": checkHandlersGetOnlyTheirSubjects,
+	"failing key":               checkFailingKeyMovesAside,
+	"set aside":                 checkSetAside,
 	"restored database":         checkRestoredDatabase,
 }
 
@@ -64,6 +66,16 @@ var singleInboxCases = map[string]func(*inboxLab){
 	"limits on pulls":             checkLimitsOnPulls,
 	"dropped tables":              checkDroppedTables,
 	"panic":                       checkPanic,
+	"outage of a service":         checkOutageOfAService,
+	"several failing keys":        checkFailingKeysThatFillTheWindow,
+	"time limit in order":         checkTimeLimitWithoutConcurrency,
+	"full window":                 checkFullWindow,
+	"row that comes late":         checkRejectedEventAwaitsItsRow,
+	"hung handler":                checkHungHandler,
+	"stop with concurrency":       checkStopWithConcurrency,
+	"events without keys":         checkEventsWithoutKeys,
+	"restore above the floor":     checkRestoreAboveTheFloor,
+	"health in metadata":          checkHealthInMetadata,
 	"JetStream domain":            checkDomain,
 }
 
@@ -117,7 +129,8 @@ func TestInboxStoriesInJavaScript(t *testing.T) {
 	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	if out, err := exec.CommandContext(t.Context(), testenv.Program(t, "node"), filepath.Join(inboxFolder, "test", "stories.test.js")).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), testenv.Program(t, "node"), "--test",
+		filepath.Join(inboxFolder, "test", "stories.test.js"), filepath.Join(inboxFolder, "test", "settings.test.js")).CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
 }
