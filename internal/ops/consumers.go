@@ -2,21 +2,20 @@ package ops
 
 import (
 	"context"
+	"fmt"
+	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
 
 	"outbox-relay/internal/ops/facts"
 	"outbox-relay/internal/ops/figure"
 	"outbox-relay/sink/streamview"
 )
 
-const (
-	// listedConsumers bounds the consumers in JSON, on the page and in metrics. It doesn't apply to the checks.
-	listedConsumers = 100
-	// printedConsumers bounds the consumers in the text of status.
-	printedConsumers = 10
-)
+// printedConsumers bounds the consumers in the text of status.
+const printedConsumers = 10
 
 // ConsumersStatus lists the durable consumers of our streams, except consumers that read only other publishers' subjects.
 type ConsumersStatus struct {
@@ -28,7 +27,7 @@ type ConsumersStatus struct {
 }
 
 func newConsumersStatus(c facts.Consumers, err error, usesAnyStream bool) *ConsumersStatus {
-	s := &ConsumersStatus{Durable: append([]streamview.Consumer{}, c.Listed[:min(len(c.Listed), listedConsumers)]...), Count: c.Count, Exact: c.IsExact}
+	s := &ConsumersStatus{Durable: append([]streamview.Consumer{}, c.Shown()...), Count: c.Count, Exact: c.IsExact}
 	if usesAnyStream {
 		s.Streams = c.Streams
 	}
@@ -39,13 +38,14 @@ func newConsumersStatus(c facts.Consumers, err error, usesAnyStream bool) *Consu
 }
 
 // listConsumers doesn't look for stuck ones.
-func (a Admin) listConsumers(ctx context.Context) (consumers facts.Consumers, _ error) {
+func (a Admin) listConsumers(ctx context.Context, lags *streamview.LagMeter) (consumers facts.Consumers, _ error) {
 	routes, err := a.findRoutes(ctx)
 	if err != nil {
 		return consumers, err
 	}
 	err = a.useStream(ctx, func(view *streamview.Stream) (err error) {
-		consumers, err = routes.ListConsumers(ctx, view, nil)
+		consumers, err = routes.ListConsumers(ctx, view, nil, nil)
+		lags.Measure(ctx, view, consumers.Shown())
 		return err
 	})
 	return consumers, err
@@ -59,7 +59,7 @@ func (s *Status) consumersText(r *report) {
 	case list.Error != nil:
 		r.line("consumers", "%s", *list.Error)
 	case list.Count > printedConsumers:
-		r.line("consumers", "%s%d durable; those without progress, or with the largest backlog:", figure.AtLeast(list.Exact), list.Count)
+		r.line("consumers", "%s%d durable; those with a problem, or with the largest backlog:", figure.AtLeast(list.Exact), list.Count)
 	default:
 		r.line("consumers", "%s%d durable", figure.AtLeast(list.Exact), list.Count)
 	}
@@ -69,10 +69,22 @@ func (s *Status) consumersText(r *report) {
 			r.line("", "%s: missing, its servers don't answer", c.Name)
 			continue
 		}
-		activity := "no activity known"
-		if c.LastActivity != nil {
-			activity = "active " + figure.Span(time.Since(*c.LastActivity)) + " ago"
-		}
-		r.line("", "%s: %s pending, %d unacknowledged, %d redelivered, %s", c.Name, humanize.Comma(int64(c.Pending)), c.Unacknowledged, c.Redelivered, activity)
+		r.line("", "%s: %s", c.Name, describeConsumer(c))
 	}
+}
+
+func describeConsumer(c streamview.Consumer) string {
+	parts := []string{fmt.Sprintf("%s pending, %d unacknowledged, %d redelivered", humanize.Comma(int64(c.Pending)), c.Unacknowledged, c.Redelivered)}
+	if c.LagSeconds != nil && *c.LagSeconds > 0 {
+		parts = append(parts, figure.Span(time.Duration(*c.LagSeconds*float64(time.Second)))+" behind")
+	}
+	if c.DeadLetters != nil && c.DeadLetters.Count > 0 {
+		parts = append(parts, english.Plural(c.DeadLetters.Count, "dead letter", ""))
+	}
+	if c.LastActivity == nil {
+		parts = append(parts, "no activity known")
+	} else {
+		parts = append(parts, "active "+figure.Span(time.Since(*c.LastActivity))+" ago")
+	}
+	return strings.Join(parts, ", ")
 }

@@ -1,6 +1,7 @@
 package ops
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -24,11 +25,12 @@ type consumerWatch struct {
 }
 
 func newConsumerWatch(admin Admin, r *relay.Relay) *consumerWatch {
+	lags := &streamview.LagMeter{} // the cache runs one read at a time
 	read := func(ctx context.Context) (*ConsumersStatus, time.Duration) {
 		if !r.Status().NATS { // don't compete with the relay for a connection
 			return &ConsumersStatus{Error: new("the relay is not connected to NATS")}, 0
 		}
-		consumers, err := admin.listConsumers(ctx)
+		consumers, err := admin.listConsumers(ctx, lags)
 		list := newConsumersStatus(consumers, err, admin.usesAnyStream())
 		if errors.Is(err, streamview.ErrDenied) {
 			*list.Error += "; the relay tries again within an hour, or at its next start"
@@ -53,11 +55,15 @@ var (
 	consumerRedelivered    = describeConsumerMetric("outbox_relay_consumer_redelivered_messages", "Unacknowledged messages that were delivered more than once.")
 	consumerAckFloor       = describeConsumerMetric("outbox_relay_consumer_ack_floor_sequence", "Sequence of the stream up to which the consumer needs no more acks.")
 	consumerActivity       = describeConsumerMetric("outbox_relay_consumer_last_activity_timestamp_seconds", "Unix time of the consumer's last delivery or ack.")
+	consumerLag            = describeConsumerMetric("outbox_relay_consumer_lag_seconds", "Age of the consumer's oldest unhandled message.")
+	consumerDeadLetters    = describeConsumerMetric("outbox_relay_consumer_dead_letters", "Failed events that the consumer's inbox has saved as dead letters.")
+	consumerFollowers      = describeConsumerMetric("outbox_relay_consumer_followers", "Events that wait behind the consumer's dead letters.")
 )
 
 // Describe implements prometheus.Collector.
 func (w *consumerWatch) Describe(descriptions chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{consumerPending, consumerUnacknowledged, consumerRedelivered, consumerAckFloor, consumerActivity} {
+	for _, d := range []*prometheus.Desc{consumerPending, consumerUnacknowledged, consumerRedelivered, consumerAckFloor, consumerActivity,
+		consumerLag, consumerDeadLetters, consumerFollowers} {
 		descriptions <- d
 	}
 }
@@ -84,5 +90,11 @@ func (w *consumerWatch) Collect(metrics chan<- prometheus.Metric) {
 		if c.LastActivity != nil {
 			set(consumerActivity, float64(c.LastActivity.Unix()))
 		}
+		if c.LagSeconds != nil {
+			set(consumerLag, *c.LagSeconds)
+		}
+		letters := cmp.Or(c.DeadLetters, &streamview.DeadLetters{})
+		set(consumerDeadLetters, float64(letters.Count))
+		set(consumerFollowers, float64(letters.Followers))
 	}
 }

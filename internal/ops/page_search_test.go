@@ -1,10 +1,12 @@
 package ops_test
 
 import (
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/chromedp/chromedp/kb"
 	"github.com/nats-io/nats.go"
@@ -32,7 +34,8 @@ func TestPageFindsEventsAndConsumers(t *testing.T) {
 	}
 	defer conn.Close()
 	js, _ := jetstream.New(conn)
-	if _, err := js.CreateConsumer(t.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "<img"}); err != nil {
+	metadata := map[string]string{"inbox.dead_letters": fmt.Sprint("2 1500 ", time.Now().Unix()), "inbox.name": "<img>"}
+	if _, err := js.CreateConsumer(t.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "<img", Metadata: metadata}); err != nil {
 		t.Fatal(err)
 	}
 
@@ -44,6 +47,7 @@ func TestPageFindsEventsAndConsumers(t *testing.T) {
 		b.await(text, `document.getElementById("`+id+`").textContent.includes(`+quoted(text)+`)`)
 	}
 	awaitText("consumers", "<img no activity known1 pending")
+	awaitText("consumers", "s behind, dead letters: 2, events that wait for them: 1,500")
 	eval[any](b, `document.querySelector("#search-text").focus()`)
 	b.press("4&2" + kb.Enter)
 	awaitText("search-note", "Not located.")

@@ -17,7 +17,10 @@ import (
 // asked; problems that were found are none.
 func (a Admin) Status(ctx context.Context, asJSON bool) error {
 	var status Status
-	err := a.inspect(ctx, outbox.CensusSettings(), func(f *facts.Set) error { return status.read(ctx, f) })
+	err := a.inspect(ctx, outbox.CensusSettings(), func(f *facts.Set) error {
+		f.Settings.MeasuresLags = true
+		return status.read(ctx, f)
+	})
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}

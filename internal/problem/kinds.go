@@ -285,8 +285,12 @@ var (
 		Message: "HTTP is not served; retrying", Ended: "HTTP is served again",
 		Remedy: "set OUTBOX_HTTP_ADDR to a free port"})
 	ConsumerStuck = declare(Kind{Name: "consumer_stuck", Effect: Notice,
-		Message: "a consumer makes no progress while messages wait", Ended: "no more consumers without progress",
+		Message: "a consumer doesn't finish its oldest message", Ended: "no consumer is stuck at a message any more",
 		Remedy: "start its service, or read that service's log; if it fails at this message, fix it, or have it save the message as a dead letter"})
+	ConsumerDeadLetters = declare(Kind{Name: "consumer_dead_letters", Effect: Notice,
+		Message: "a consumer has dead letters", Ended: "no consumer reports dead letters any more",
+		Remedy: "read the errors in the table dead_letters of its database, and fix the cause; then retry the dead letters. " +
+			"The library retries those with a retry_at automatically: see docs/dead-letters.md#retry-a-dead-letter"})
 	ConsumerOverrun = declare(Kind{Name: "consumer_overrun", Effect: Notice,
 		Message: "a limit of the stream is removing messages, and a consumer still needs the oldest", Ended: "no consumer is losing messages to a limit any more",
 		Remedy: "start its service, or let it catch up"})

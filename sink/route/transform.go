@@ -57,3 +57,27 @@ func (t Transform) Apply(subject string) string {
 	}
 	return strings.Join(result, ".")
 }
+
+// ApplyToPattern returns patterns that match every subject with which the messages of a pattern can be stored.
+func (t Transform) ApplyToPattern(pattern string) []string {
+	source := cmp.Or(t.Source, ">")
+	if t.Destination == "" || !Overlaps(source, pattern) {
+		return []string{pattern}
+	}
+	tokens := strings.Split(t.Destination, ".")
+	for i, token := range tokens {
+		if wildcardCall.MatchString(token) || partitionCall.MatchString(token) {
+			tokens[i] = "*"
+		} else if strings.HasPrefix(token, "{{") {
+			tokens = append(tokens[:i], ">")
+			break
+		}
+	}
+	stored := []string{strings.Join(tokens, ".")}
+	// The function matches treats the pattern's final ">" as one token, so check that case here.
+	isCovered := matches(source, pattern) && (strings.HasSuffix(source, ">") || !strings.HasSuffix(pattern, ">"))
+	if !isCovered {
+		stored = append(stored, pattern)
+	}
+	return stored
+}

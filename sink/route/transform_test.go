@@ -2,6 +2,7 @@ package route
 
 import (
 	"cmp"
+	"strings"
 	"testing"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -25,5 +26,21 @@ func TestApplyAgreesWithTheServer(t *testing.T) {
 	}
 	if got := (Transform{"x.*", "y.{{split(1,-)}}.z"}).Apply("x.a-b"); got != "y.>" {
 		t.Errorf("an unknown function gives %s", got)
+	}
+}
+
+func TestApplyToPattern(t *testing.T) {
+	for _, c := range []struct{ source, destination, pattern, want string }{
+		{"", "", "a.*", "a.*"},
+		{"b.*", "c.$1", "a.*", "a.*"},
+		{"a.*.*", "a.{{partition(4,2)}}.{{wildcard(1)}}.$2", "a.*.*", "a.*.*.*"},
+		{"a.b.*", "c.$1", "a.*.*", "c.* a.*.*"},
+		{"a.*", "c.$1", "a.>", "c.* a.>"},
+		{"", "c.>", "a.>", "c.>"},
+		{"a.*", "c.{{split(1,-)}}.d", "a.*", "c.>"},
+	} {
+		if got := strings.Join((Transform{c.source, c.destination}).ApplyToPattern(c.pattern), " "); got != c.want {
+			t.Errorf("%+v: got %s", c, got)
+		}
 	}
 }

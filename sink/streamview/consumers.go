@@ -30,6 +30,12 @@ type Consumer struct {
 	Redelivered    int        `json:"redelivered"`    // unacknowledged messages that were delivered more than once
 	AckFloor       uint64     `json:"ack_floor"`      // the stream's sequence up to which it needs no more acks
 	LastActivity   *time.Time `json:"last_activity"`  // of the last delivery or ack; null if the server knows of none
+	// LagSeconds is the age of its oldest unhandled message. It is null if that isn't known: see LagMeter.
+	LagSeconds *float64 `json:"lag_seconds"`
+	// DeadLetters is null unless the inbox's library has reported some.
+	DeadLetters *DeadLetters `json:"dead_letters"`
+	// Inbox is nil unless the inbox's library uses the consumer.
+	Inbox *Inbox `json:"-"`
 	// Missing says that the server lists the consumer without its state, because its servers are down. It has no figures.
 	Missing bool   `json:"missing"`
 	Stuck   *Stuck `json:"stuck"` // null if it isn't, or if nobody has asked: see Stream.FindStuck
@@ -53,8 +59,8 @@ func (s *Stream) Consumers(ctx context.Context) (durable []Consumer, complete bo
 	return durable, complete, err
 }
 
-// SortConsumers puts missing consumers first, then those that are or may be stuck, and then the others. Each group begins with the largest
-// backlog. So a list that is cut keeps those that need attention.
+// SortConsumers puts missing consumers first, then those that are or may be stuck, those with dead letters, and then the others.
+// Each group begins with the largest backlog. So a list that is cut keeps those that need attention.
 func SortConsumers(consumers []Consumer) {
 	slices.SortStableFunc(consumers, func(a, b Consumer) int {
 		return cmp.Or(cmp.Compare(a.group(), b.group()), cmp.Compare(b.backlog(), a.backlog()), strings.Compare(a.Name, b.Name))
@@ -134,14 +140,15 @@ func newConsumer(info *jetstream.ConsumerInfo) Consumer {
 		last = acked
 	}
 	return Consumer{Name: info.Name, Stream: info.Stream, Pending: info.NumPending, Unacknowledged: info.NumAckPending, Redelivered: info.NumRedelivered,
-		AckFloor: info.AckFloor.Stream, LastActivity: last, info: info}
+		AckFloor: info.AckFloor.Stream, LastActivity: last, info: info,
+		DeadLetters: parseDeadLetters(info.Config.Metadata, info.TimeStamp), Inbox: parseInbox(info.Config.Metadata)}
 }
 
 func (c Consumer) backlog() uint64 { return c.Pending + uint64(c.Unacknowledged) }
 
 // group returns the consumer's place in the order of SortConsumers.
 func (c Consumer) group() int {
-	return slices.Index([]bool{c.Missing, c.Stuck != nil, c.MayBeStuck(), true}, true)
+	return slices.Index([]bool{c.Missing, c.Stuck != nil, c.MayBeStuck(), c.DeadLetters != nil, true}, true)
 }
 
 // MarshalJSON gives a missing consumer null for each figure.
@@ -151,7 +158,8 @@ func (c Consumer) MarshalJSON() ([]byte, error) {
 		return json.Marshal(plain(c))
 	}
 	return json.Marshal(map[string]any{"name": c.Name, "stream": c.Stream, "missing": true,
-		"pending": nil, "unacknowledged": nil, "redelivered": nil, "ack_floor": nil, "last_activity": nil, "stuck": nil})
+		"pending": nil, "unacknowledged": nil, "redelivered": nil, "ack_floor": nil, "last_activity": nil, "stuck": nil,
+		"lag_seconds": nil, "dead_letters": nil})
 }
 
 // Filters returns the subjects that the consumer gets. One without settings may get all.

@@ -23,6 +23,10 @@ type Stuck struct {
 	Since    time.Time `json:"since"`  // the consumer's last progress, or when the message was stored, if that was later
 	Loops    bool      `json:"loops"`  // the consumer gets it again and again
 	Paused   bool      `json:"paused"` // somebody has paused the consumer
+	// AcknowledgesOthers says that the consumer keeps acknowledging later messages, as one with concurrency does.
+	AcknowledgesOthers bool `json:"acknowledges_others"`
+	// InboxID is the id by which an inbox knows the event.
+	InboxID string `json:"-"`
 	// IsSought says that the message has the origin of Stream.OfOrigin.
 	IsSought bool `json:"-"`
 	// MaxAge is the stream's age limit, or 0 if it has none. It counts from Stored, the time at which the message was stored.
@@ -37,10 +41,25 @@ type Sightings struct {
 	Present map[string]time.Time // FindStuck adds those that still hold, or are new
 }
 
+func formatSighting(c Consumer, sequence uint64) string {
+	return fmt.Sprintf("%+q %+q %d", c.Stream, c.Name, sequence)
+}
+
 func (s Sightings) note(c Consumer, sequence uint64) time.Time {
-	key := fmt.Sprintf("%+q %+q %d", c.Stream, c.Name, sequence)
+	key := formatSighting(c, sequence)
 	s.Present[key] = cmp.Or(s.Earlier[key], c.info.TimeStamp)
 	return s.Present[key]
+}
+
+// noteLoop reports whether the consumer loops at a message. It remembers that, since the redeliveries can't be counted any more once the
+// consumer has acknowledged many later messages.
+func (s Sightings) noteLoop(c Consumer, sequence uint64, loops func() bool) bool {
+	key := formatSighting(c, sequence) + " loops"
+	if s.Earlier[key].IsZero() && !loops() {
+		return false
+	}
+	s.Present[key] = cmp.Or(s.Earlier[key], c.info.TimeStamp)
+	return true
 }
 
 // lastProgress returns the time of the consumer's last ack, or else of its creation; zero if the server has forgotten it. The server keeps the
@@ -97,7 +116,7 @@ func (s *Stream) FindStuck(ctx context.Context, info jetstream.StreamInfo, c Con
 	if mayLoop && !c.isOld(since) && s.hasReceivedAtMost(ctx, info, c, oldest.Sequence, int64(c.Unacknowledged)) {
 		return nil, nil
 	}
-	loops := mayLoop && s.loops(ctx, info, c, oldest.Sequence)
+	loops := mayLoop && sightings.noteLoop(c, oldest.Sequence, func() bool { return s.loops(ctx, info, c, oldest.Sequence) })
 	if loops {
 		since = c.info.Created
 	} else if mayLoop && !c.isOld(since) { // where deliveries can't be counted, the time for as many shows the same
@@ -111,6 +130,7 @@ func (s *Stream) FindStuck(ctx context.Context, info jetstream.StreamInfo, c Con
 	}
 	since = slices.MaxFunc([]time.Time{since, oldest.Stored}, time.Time.Compare)
 	return &Stuck{Sequence: oldest.Sequence, ID: oldest.EventID(), Since: since, Loops: loops, Paused: c.info.Paused, IsSought: s.IsSought(oldest),
+		AcknowledgesOthers: !c.isOld(c.lastProgress()), InboxID: cmp.Or(oldest.Header.Get("ce-id"), oldest.EventID()),
 		MaxAge: info.Config.MaxAge, Stored: oldest.Stored}, nil
 }
 

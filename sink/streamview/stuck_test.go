@@ -161,6 +161,11 @@ func TestFindStuck(t *testing.T) {
 			w.requireStuckAt(0, 2*time.Minute)
 			failSecond(jetstream.LimitsPolicy, loopAfter)
 			w.requireStuckAt(5, 2*time.Minute)
+			// The finding stays when a gap in the stream ends the counting.
+			stream, err := w.js.Stream(t.Context(), w.view.Name)
+			w.must(err)
+			w.must(stream.DeleteMsg(t.Context(), 6))
+			w.requireStuckAt(5, 3*time.Minute)
 			failSecond(jetstream.WorkQueuePolicy, loopAfter) // it has nothing to count
 			w.requireStuckAt(0, 2*time.Minute)
 			w.requireStuckAt(5, time.Hour)

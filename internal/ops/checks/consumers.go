@@ -8,17 +8,20 @@ import (
 	"strings"
 
 	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/ops/facts"
 	"outbox-relay/internal/ops/figure"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/sink/streamview"
 )
 
 var consumerChecks = []*Check{
 	{Kind: problem.ConsumerStuck, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, judge: withEachConsumer(describeStuck)},
+	{Kind: problem.ConsumerDeadLetters, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, judge: withEachConsumer(describeDeadLetters)},
 	{Kind: problem.ConsumerOverrun, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, judge: withEachConsumer(describeOverrun)},
 	{Kind: problem.ConsumerMissing, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, judge: withEachConsumer(describeMissing)},
 	{Kind: problem.ConsumerUnmatched, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, applies: facts.Settings.UsesOwnStream,
@@ -80,12 +83,44 @@ func describeStuck(c streamview.Consumer, name string) *fault.Error {
 	case c.Unacknowledged > 0:
 		state = "which it doesn't acknowledge"
 	}
+	if c.Stuck.AcknowledgesOthers && !c.Stuck.Paused {
+		state += ", while it acknowledges others"
+	}
 	f.What = fmt.Sprintf("consumer %s is stuck at %s since %s, %s; its backlog is %s",
 		name, message, figure.Time(c.Stuck.Since), state, humanize.Comma(int64(c.Pending)+int64(c.Unacknowledged)))
 	if c.Stuck.MaxAge > 0 {
 		addExpiry(f, c)
 	}
+	if c.Inbox != nil && c.Stuck.InboxID != "" && c.Unacknowledged > 0 && !c.Stuck.Paused {
+		addSetAside(f, c)
+	}
 	return f
+}
+
+// addSetAside adds the statement that makes the event a dead letter.
+func addSetAside(f *fault.Error, c streamview.Consumer) {
+	function := "inbox_set_aside"
+	if c.Inbox.Schema != "" {
+		function = postgres.Quote(c.Inbox.Schema) + "." + function
+	}
+	assumption := ""
+	if c.Inbox.Name == "" {
+		assumption = ". It assumes that the inbox knows the consumer by the durable consumer's name"
+	}
+	f.SQL = "SELECT " + function + "(" + quote.Literal(cmp.Or(c.Inbox.Name, c.Name)) + ", " + quote.Literal(c.Stuck.InboxID) + ")"
+	f.Remedy = cmp.Or(f.Remedy, problem.ConsumerStuck.Remedy) + ". To go on without a deploy, make the event a dead letter, which you must retry later: " +
+		"run the following in the consumer's database" + assumption + ": " + f.SQL
+}
+
+func describeDeadLetters(c streamview.Consumer, name string) *fault.Error {
+	if c.DeadLetters == nil || c.DeadLetters.Count == 0 { // followers alone are being handled, or have a dropped subject
+		return nil
+	}
+	what := "consumer " + name + " has " + english.Plural(c.DeadLetters.Count, "dead letter", "")
+	if c.DeadLetters.Followers > 0 {
+		what += ", and at its last report had saved " + english.Plural(c.DeadLetters.Followers, "later event", "") + " of the same keys without handling them"
+	}
+	return &fault.Error{What: what}
 }
 
 // addExpiry says when the stream's age limit will remove a stuck consumer's events.

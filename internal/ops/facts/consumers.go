@@ -10,6 +10,7 @@ import (
 
 	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/sink"
+	"outbox-relay/sink/route"
 	"outbox-relay/sink/streamview"
 )
 
@@ -28,6 +29,14 @@ type Consumers struct {
 	Replaced []provenance.ConsumerAhead
 }
 
+// maxShownConsumers bounds the consumers in JSON, on the page and in metrics. It doesn't apply to the checks.
+const maxShownConsumers = 100
+
+// Shown returns the first consumers of Listed.
+func (c Consumers) Shown() []streamview.Consumer {
+	return c.Listed[:min(len(c.Listed), maxShownConsumers)]
+}
+
 func (r *reader) readConsumers(ctx context.Context, client *sink.Client) (Consumers, error) {
 	routes, err := r.set.Routes(ctx)
 	if err != nil {
@@ -39,7 +48,10 @@ func (r *reader) readConsumers(ctx context.Context, client *sink.Client) (Consum
 	}
 	states, _ := r.set.States(ctx) // other checks report a stream that can't be read
 	sightings := &streamview.Sightings{Earlier: record.Sightings, Present: map[string]time.Time{}}
-	consumers, err := routes.ListConsumers(ctx, client.View(), sightings)
+	consumers, err := routes.ListConsumers(ctx, client.View(), states, sightings)
+	if r.set.Settings.MeasuresLags {
+		new(streamview.LagMeter).Measure(ctx, client.View(), consumers.Shown())
+	}
 	err = cmp.Or(err, routes.findOverruns(ctx, client.View(), states, consumers.Listed))
 	consumers.Sightings = sightings.Present
 	consumers.Replaced = findReplaced(ctx, client.View(), record.ConsumersAhead)
@@ -64,13 +76,14 @@ func findReplaced(ctx context.Context, view *streamview.Stream, records []proven
 }
 
 // ListConsumers also reads the next message of each consumer that has made no progress lately, unless sightings is nil.
-// A stream that fails doesn't hide the others.
-func (r Routes) ListConsumers(ctx context.Context, view *streamview.Stream, sightings *streamview.Sightings) (all Consumers, failure error) {
+// A stream that fails doesn't hide the others. states has the streams' infos, as far as the caller has read them.
+func (r Routes) ListConsumers(ctx context.Context, view *streamview.Stream, states []jetstream.StreamInfo,
+	sightings *streamview.Sightings) (all Consumers, failure error) {
 	all = Consumers{Streams: r.Names, IsExact: true}
 	for _, name := range r.Names {
 		stream := view.Named(name).OfOrigin(r.Origin)
 		listed, isComplete, err := stream.Consumers(ctx)
-		listed = r.sortOutUnmatched(ctx, stream, listed)
+		listed = r.sortOutUnmatched(ctx, stream, states, listed)
 		for _, c := range listed {
 			if c.HasSettings() {
 				all.Count++
@@ -97,22 +110,52 @@ func (r Routes) wantsOurSubjects(c streamview.Consumer) bool {
 
 // sortOutUnmatched handles the consumers that match none of our subjects, if it is known with which subjects the stream stores our
 // events. In a stream that is ours alone, it flags them. In any other, it removes them, since they serve other publishers.
-func (r Routes) sortOutUnmatched(ctx context.Context, stream *streamview.Stream, all []streamview.Consumer) []streamview.Consumer {
-	unmatched := slices.DeleteFunc(slices.Clone(all), r.wantsOurSubjects)
-	if len(r.Patterns) == 0 || r.isMapped(stream.Name) || len(unmatched) == 0 {
+func (r Routes) sortOutUnmatched(ctx context.Context, stream *streamview.Stream, states []jetstream.StreamInfo, all []streamview.Consumer) []streamview.Consumer {
+	hasFilter := func(c streamview.Consumer) bool { return !c.Accepts(streamview.AnySubject) }
+	if len(r.Patterns) == 0 || r.isMapped(stream.Name) || !slices.ContainsFunc(all, hasFilter) {
 		return all
 	}
-	info, err := stream.Info(ctx)
-	if err != nil || info.Config.SubjectTransform != nil {
+	info, err := findInfo(ctx, stream, states)
+	if err != nil {
 		return all
 	}
+	stored := r.applyTransform(info.Config)
 	for i, c := range all {
-		all[i].IsUnmatched = !r.wantsOurSubjects(c)
+		all[i].IsUnmatched = !stored.wantsOurSubjects(c)
 	}
+	unmatched := slices.DeleteFunc(slices.Clone(all), stored.wantsOurSubjects)
 	if r.isOursAlone(ctx, stream, info.Config, unmatched) {
 		return all
 	}
 	return slices.DeleteFunc(all, func(c streamview.Consumer) bool { return c.IsUnmatched })
+}
+
+// findInfo reads the stream's info, unless states has it.
+func findInfo(ctx context.Context, stream *streamview.Stream, states []jetstream.StreamInfo) (jetstream.StreamInfo, error) {
+	for _, state := range states {
+		if state.Config.Name == stream.Name {
+			return state, nil
+		}
+	}
+	return stream.Info(ctx)
+}
+
+// applyTransform returns the routes with the subjects under which a stream stores our events.
+func (r Routes) applyTransform(config jetstream.StreamConfig) Routes {
+	if config.SubjectTransform == nil {
+		return r
+	}
+	transform := route.Transform{Source: config.SubjectTransform.Source, Destination: config.SubjectTransform.Destination}
+	patterns := slices.Clone(r.Patterns)
+	for _, sample := range r.Samples {
+		patterns = append(patterns, sample.Rows.Subject)
+	}
+	r.Patterns = nil
+	r.Samples = nil
+	for _, pattern := range patterns {
+		r.Patterns = append(r.Patterns, transform.ApplyToPattern(pattern)...)
+	}
+	return r
 }
 
 // sampledConsumers bounds the consumers whose last message isOursAlone reads.
@@ -153,7 +196,7 @@ func (r Routes) findStuck(ctx context.Context, stream *streamview.Stream, consum
 		if err != nil {
 			return err
 		}
-		if stuck != nil && (stuck.IsSought || r.wantsOurSubjects(c)) {
+		if stuck != nil && (stuck.IsSought || r.applyTransform(info.Config).wantsOurSubjects(c)) {
 			consumers[i].Stuck = stuck
 		}
 	}
@@ -163,8 +206,9 @@ func (r Routes) findStuck(ctx context.Context, stream *streamview.Stream, consum
 // findOverruns sets the field Overrun of each consumer. The caller must have fetched the states before the consumers.
 func (r Routes) findOverruns(ctx context.Context, view *streamview.Stream, states []jetstream.StreamInfo, consumers []streamview.Consumer) (err error) {
 	for _, state := range states {
+		stored := r.applyTransform(state.Config)
 		for i, c := range consumers {
-			if c.Stream != state.Config.Name || !r.wantsOurSubjects(c) {
+			if c.Stream != state.Config.Name || !stored.wantsOurSubjects(c) {
 				continue
 			}
 			if consumers[i].Overrun, err = view.Named(c.Stream).FindOverrun(ctx, state, c); err != nil {

@@ -56,6 +56,8 @@ type Settings struct {
 	MaxPages int
 	// MayTrace allows traced messages, if the NATS user can't read its permissions.
 	MayTrace bool
+	// If MeasuresLags is true, the fact Consumers includes their lags. No check needs those.
+	MeasuresLags bool
 }
 
 // Sink returns the settings for NATS, without the identity of the Postgres cluster.

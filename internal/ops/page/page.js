@@ -484,9 +484,12 @@ function buildConsumer(c) {
   const name = ourStreams.length > 1 ? `${c.name} of stream ${c.stream}` : c.name;
   if (c.missing) return build("li", "", build("p", "what", build("strong", "", name), " missing, its servers are down"));
   const idle = Math.max(1, Math.round((Date.now() - new Date(c.last_activity)) / 1000));
+  const figures = [`${count(c.pending)} pending`, `${count(c.unacknowledged)} unacknowledged`, `${count(c.redelivered)} redelivered`];
+  if (c.lag_seconds) figures.push(`${span(c.lag_seconds)} behind`);
+  if (c.dead_letters) figures.push(`dead letters: ${count(c.dead_letters.count)}`, `events that wait for them: ${count(c.dead_letters.followers)}`);
   return build("li", "",
     build("p", "what", build("strong", "", name), c.last_activity ? ` active ${span(idle)} ago` : " no activity known"),
-    build("p", "reason", `${count(c.pending)} pending, ${count(c.unacknowledged)} unacknowledged, ${count(c.redelivered)} redelivered`));
+    build("p", "reason", figures.join(", ")));
 }
 
 const shownConsumers = 20;
@@ -497,7 +500,7 @@ function showConsumers(list) {
   const shown = (list.durable ?? []).slice(0, shownConsumers);
   $("consumers").replaceChildren(...shown.map(buildConsumer));
   let note = list.count === 0 ? "The stream has no durable consumer." : "";
-  if (list.count > shown.length || !list.exact) note = `${list.exact ? "" : "At least "}${count(list.count)} in all; those that are furthest behind:`;
+  if (list.count > shown.length || !list.exact) note = `${list.exact ? "" : "At least "}${count(list.count)} in all; those with a problem, or with the largest backlog:`;
   show("consumers-note", list.error ? `Not listed: ${list.error}.` : note);
 }
 

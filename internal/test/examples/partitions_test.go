@@ -24,8 +24,9 @@ func TestPartitionsByAggregate(t *testing.T) {
 	s.must(err)
 	s.exec(`insert into events (aggregate_type, aggregate_id, event_type, payload)
 		select 'order', 'o-' || n % $1, 'placed', to_jsonb(n) from generate_series(1, $2::int) as n`, aggregates, events)
-	testenv.StartRelay(t, map[string]string{"OUTBOX_POSTGRES_URL": s.url, "OUTBOX_NATS_URL": s.nats.URL(), "OUTBOX_HTTP_ADDR": "",
-		"OUTBOX_SLOT": testenv.SlotName(t, s.url), "OUTBOX_SUBJECT": "events.{aggregate_type}.{aggregate_id}.{event_type}"})
+	env := map[string]string{"OUTBOX_POSTGRES_URL": s.url, "OUTBOX_NATS_URL": s.nats.URL(), "OUTBOX_HTTP_ADDR": "",
+		"OUTBOX_SLOT": testenv.SlotName(t, s.url), "OUTBOX_SUBJECT": "events.{aggregate_type}.{aggregate_id}.{event_type}"}
+	testenv.StartRelay(t, env)
 
 	total, used, home := 0, 0, map[string]int{}
 	for partition := range partitions {
@@ -61,5 +62,14 @@ func TestPartitionsByAggregate(t *testing.T) {
 	}
 	if total != events || len(home) != aggregates || used < 2 {
 		t.Errorf("%d events of %d aggregates in %d partitions", total, len(home), used)
+	}
+
+	// A filter from before the partitions matches the relay's subjects, but none that the stream stores.
+	_, err = stream.CreateConsumer(ctx, jetstream.ConsumerConfig{Durable: "old", FilterSubject: "events.order.*.placed"})
+	s.must(err)
+	status := testenv.StartRelay(t, env, "status", "--json")
+	status.Wait(patience)
+	if logs := status.Logs(); strings.Count(logs, "gets no new events") != 1 || !strings.Contains(logs, "consumer old gets no new events") {
+		t.Errorf("status should report only the consumer old:\n%s", logs)
 	}
 }
