@@ -420,3 +420,24 @@ groups:
           summary: Consumer {{ $labels.consumer }} of stream {{ $labels.stream }} is stuck
           description: "{{ $value }} messages wait, and its acks don't advance."
           runbook_url: docs/incidents.md#outboxrelayconsumerstuck
+
+      - alert: OutboxRelayConsumerBehind # unless it is stuck, or is catching up
+        expr: |
+          max by (namespace, job, stream, consumer) (
+            last_over_time(outbox_relay_consumer_lag_seconds[2m]) > 900 unless delta(outbox_relay_consumer_lag_seconds[15m]) < -90
+          ) unless on (namespace, job, stream, consumer) ALERTS{alertname="OutboxRelayConsumerStuck"}
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Consumer {{ $labels.consumer }} of stream {{ $labels.stream }} doesn't keep up
+          description: Its oldest unhandled message is {{ $value | humanizeDuration }} old.
+          runbook_url: docs/incidents.md#outboxrelayconsumerbehind
+
+      - alert: OutboxRelayConsumerDeadLetters
+        expr: max by (namespace, job, stream, consumer) (last_over_time(outbox_relay_consumer_dead_letters[2m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Consumer {{ $labels.consumer }} of stream {{ $labels.stream }} has dead letters
+          description: "{{ $value }} events have no effect yet, and later events with their keys wait."
+          runbook_url: docs/incidents.md#outboxrelayconsumerdeadletters

@@ -715,3 +715,31 @@ tests:
         expr: max by (alertname) (max_over_time(ALERTS{alertstate="firing"}[6m]))
         exp_samples:
           - {labels: '{alertname="OutboxRelayStreamAtRisk"}', value: 1}
+
+  - name: a consumer that falls or stays behind is reported, and one that catches up or is stuck is not
+    interval: 1m
+    input_series:
+      - {series: 'outbox_relay_consumer_lag_seconds{consumer="slow"}', values: '0+20x90'}
+      - {series: 'outbox_relay_consumer_lag_seconds{consumer="level"}', values: '5000x90'}
+      - {series: 'outbox_relay_consumer_lag_seconds{consumer="rebuilding"}', values: '90000-600x90'}
+      - {series: 'outbox_relay_consumer_lag_seconds{consumer="busy"}', values: '30x90'}
+      - {series: 'outbox_relay_consumer_lag_seconds{consumer="stuck"}', values: '0+60x90'}
+      - {series: 'outbox_relay_consumer_pending_messages{consumer="stuck"}', values: '9x90'}
+      - {series: 'outbox_relay_consumer_unacknowledged_messages{consumer="stuck"}', values: '1x90'}
+    promql_expr_test:
+      - eval_time: 80m
+        expr: count by (consumer) (ALERTS{alertname="OutboxRelayConsumerBehind", alertstate="firing"})
+        exp_samples:
+          - {labels: '{consumer="slow"}', value: 1}
+          - {labels: '{consumer="level"}', value: 1}
+
+  - name: dead letters are reported, unless their own retries end them
+    interval: 1m
+    input_series:
+      - {series: 'outbox_relay_consumer_dead_letters{consumer="lasting"}', values: '0x5 2x30'}
+      - {series: 'outbox_relay_consumer_dead_letters{consumer="healed"}', values: '0x12 1x7 0x15'}
+    promql_expr_test:
+      - eval_time: 19m
+        expr: count by (consumer) (ALERTS{alertname="OutboxRelayConsumerDeadLetters", alertstate="firing"})
+        exp_samples:
+          - {labels: '{consumer="lasting"}', value: 1}

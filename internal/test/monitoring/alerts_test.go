@@ -46,8 +46,8 @@ func TestPrometheusAcceptsTheManualsConfiguration(t *testing.T) {
 // Each alert is tested, and leads to what an operator does about it.
 func TestAlertsHaveARunbook(t *testing.T) {
 	alerts := regexp.MustCompile(`(?s)- alert: (\w+).*?runbook_url: (\S+)`).FindAllStringSubmatch(read(t, rules+"alerts.yml")+read(t, rules+"standby.yml"), -1)
-	if len(alerts) != 30 {
-		t.Errorf("%d alerts have a runbook, want 30", len(alerts))
+	if len(alerts) != 32 {
+		t.Errorf("%d alerts have a runbook, want 32", len(alerts))
 	}
 	tested, runbook := read(t, rules+"alerts_test.yml"), read(t, "../../../docs/incidents.md")
 	for _, match := range alerts {

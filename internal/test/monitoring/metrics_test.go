@@ -1,12 +1,14 @@
 package monitoring
 
 import (
+	"fmt"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -84,7 +86,8 @@ func (o *outbox) live() {
 // leaveConsumerStuck acknowledges one message, and gets the next one twice.
 func (o *outbox) leaveConsumerStuck() {
 	o.Helper()
-	consumer, err := o.js.CreateConsumer(o.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "email", MaxAckPending: 1})
+	metadata := map[string]string{"inbox.dead_letters": fmt.Sprint("1 2 ", time.Now().Unix())}
+	consumer, err := o.js.CreateConsumer(o.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "email", MaxAckPending: 1, Metadata: metadata})
 	must(o, err)
 	for _, answer := range []func(jetstream.Msg) error{jetstream.Msg.Ack, jetstream.Msg.Nak, jetstream.Msg.InProgress} {
 		message, err := consumer.Next()
