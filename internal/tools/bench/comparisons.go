@@ -38,6 +38,9 @@ var comparisons = []comparison{
 	{"builds with inserts, 1 a transaction", buildSinglesColumns, buildComparison{"inserts", measureBuildOnSingles}.addRound},
 	{"builds with inserts at steady rates", buildSteadyColumns, buildComparison{"inserts", measureBuildAtSteadyRates}.addRound},
 	{"inbox", inboxColumns, (*servers).compareInboxes},
+	{"concurrency of consumers", concurrencyColumns, (*servers).compareConcurrency},
+	{"memory of consumers", inboxMemoryColumns, (*servers).compareInboxMemory},
+	{"consumers from commit to effect", endToEndColumns, (*servers).compareEndToEnd},
 	{"bulk update", bulkUpdateColumns, (*servers).compareBulkUpdates},
 }
 

@@ -75,19 +75,24 @@ type inboxRun struct {
 	limit time.Duration
 }
 
-// measureInbox has Postgres sync its commits. Only the consumer is at a distance.
 func (s *servers) measureInbox(ctx context.Context, run inboxRun, roundTrip time.Duration) (figures inboxFigures, err error) {
+	err = s.withInbox(ctx, &run, roundTrip, func() (err error) {
+		figures, err = run.measure(ctx)
+		return err
+	})
+	return figures, err
+}
+
+// withInbox gives the run its servers, and calls use. Postgres syncs its commits. Only the consumer is at a distance.
+func (s *servers) withInbox(ctx context.Context, run *inboxRun, roundTrip time.Duration, use func() error) error {
 	if err := s.outboxes.Admin(ctx, `alter system set fsync = on`, `select pg_reload_conf()`); err != nil {
-		return figures, err
+		return err
 	}
-	err = s.withPublisher(ctx, "mark", 0, 1, func(p publisher) error {
+	err := s.withPublisher(ctx, "mark", 0, 1, func(p publisher) error {
 		run.publisher = p
-		return run.withDistance(roundTrip, func() (err error) {
-			figures, err = run.measure(ctx)
-			return err
-		})
+		return run.withDistance(roundTrip, use)
 	}, run.program.tablesSQL, `create table effects (payload jsonb, at timestamptz not null default clock_timestamp())`)
-	return figures, errors.Join(err, s.outboxes.Admin(ctx, `alter system reset fsync`, `select pg_reload_conf()`))
+	return errors.Join(err, s.outboxes.Admin(ctx, `alter system reset fsync`, `select pg_reload_conf()`))
 }
 
 // withDistance adds the servers' URLs to the variables, and calls use. Unless roundTrip is 0, they are those of proxies.
@@ -115,7 +120,7 @@ func (r *inboxRun) measure(ctx context.Context) (figures inboxFigures, err error
 	if err != nil {
 		return figures, err
 	}
-	err = r.withRecorder(func() (err error) {
+	err = r.withRecorder(func(int) (err error) {
 		if figures.latency, err = r.measureLatency(ctx); err == nil {
 			figures.liveRate, err = r.measureLiveRate(ctx)
 		}
@@ -131,14 +136,14 @@ func (r *inboxRun) measure(ctx context.Context) (figures inboxFigures, err error
 	return figures, err
 }
 
-func (r *inboxRun) withRecorder(use func() error) error {
+func (r *inboxRun) withRecorder(use func(pid int) error) error {
 	cmd := exec.Command(r.program.command[0], r.program.command[1:]...)
 	cmd.Env = r.variables
 	process, err := startLogged(cmd)
 	if err != nil {
 		return err
 	}
-	err = use()
+	err = use(cmd.Process.Pid)
 	hasEndedEarly := !process.Running()
 	_ = process.Signal(syscall.SIGTERM) // it may have ended already
 	process.ExitCode()
@@ -188,7 +193,7 @@ func (r *inboxRun) measureLiveRate(ctx context.Context) (float64, error) {
 func (r *inboxRun) measureBacklog(ctx context.Context) (float64, error) {
 	err := errors.Join(r.broker.js.DeleteConsumer(ctx, stream, "recorder"), postgres.Each(ctx, r.db.SQL, `truncate effects, inbox`, `checkpoint`))
 	if err == nil {
-		err = r.withRecorder(func() error {
+		err = r.withRecorder(func(int) error {
 			return errors.Join(r.awaitEffects(ctx, 1, time.Minute), r.awaitEffects(ctx, inboxBacklog, r.limit))
 		})
 	}

@@ -49,6 +49,10 @@ func (s *servers) buildRecorders(ctx context.Context) ([]recorderPair, error) {
 	if err := errors.Join(releasedErr, currentErr); err != nil {
 		return nil, err
 	}
+	s.pool = recorder{[]string{s.path("pool")}, current[0].tablesSQL}
+	if _, err := machine.RunGo(ctx, filepath.Join(s.path("current"), "examples"), nil, "build", "-buildvcs=false", "-o", s.pool.command[0], "./testdata/pool"); err != nil {
+		return nil, err
+	}
 	for i, name := range []string{"Go", "TypeScript"}[:len(current)] {
 		s.recorders = append(s.recorders, recorderPair{name, released[i], current[i]})
 	}

@@ -11,7 +11,8 @@
 //	go run ./internal/tools/bench -quick               some minutes
 //	go run ./internal/tools/bench -only mark -rounds 9
 //	go run ./internal/tools/bench -only ^rows          OUTBOX_FOLLOW=rows
-//	go run ./internal/tools/bench -only inbox          the inbox's libraries, next to the example of 1.1.0
+//	go run ./internal/tools/bench -only inbox          the inbox's libraries, next to those of 1.2.0
+//	go run ./internal/tools/bench -only consumers      their concurrency and memory
 //	go run ./internal/tools/bench -only distance -relay ./outbox-relay   another build of the relay
 //	go run ./internal/tools/bench -only builds -rounds 5 -against ./outbox-relay   two builds by turns
 //	go run ./internal/tools/bench -network             also over a network, for root

@@ -41,6 +41,8 @@ type servers struct {
 	certificate string
 	// recorders are the consumers with an inbox, once they are built.
 	recorders []recorderPair
+	// pool is examples/testdata/pool. It is built with them.
+	pool recorder
 }
 
 // newServers starts Postgres. With a network, it also listens to a host of its own there.
