@@ -100,7 +100,7 @@ func (c *Consumer) explain(err error) error {
 		return fmt.Errorf("%w: %s", err, c.adviseInstall())
 	case hasCode(err, codeInsufficientPrivilege):
 		return fmt.Errorf("%w: the role needs USAGE on the inbox's schema; SELECT, INSERT and UPDATE on inbox, inbox_leases, inbox_durables, "+
-			"inbox_subjects, inbox_announcements, inbox_places and dead_letters; and DELETE on the last three", err)
+			"inbox_subjects, inbox_announcements, inbox_places, inbox_failures, inbox_marks and dead_letters; and DELETE on the last five", err)
 	case hasCode(err, codeDuplicateStatement, codeUndefinedStatement):
 		return fmt.Errorf("%w: %s", err, poolerAdvice)
 	}

@@ -62,7 +62,7 @@ function explain(err, schema) {
   if (isUninstalled(err)) return new Error(adviseInstall(schema), { cause: err })
   if (!hasCode(err, insufficientPrivilege)) return err
   return new Error("the role needs USAGE on the inbox's schema; SELECT, INSERT and UPDATE on inbox, inbox_leases, inbox_durables, " +
-    'inbox_subjects, inbox_announcements, inbox_places and dead_letters; and DELETE on the last three', { cause: err })
+    'inbox_subjects, inbox_announcements, inbox_places, inbox_failures, inbox_marks and dead_letters; and DELETE on the last five', { cause: err })
 }
 
 /** @param {string | undefined} schema */
