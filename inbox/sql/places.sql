@@ -29,7 +29,9 @@ language sql stable set search_path from current as $$
         -- A late commit can list a message as seen that d already records as handled.
         select one from d, recent, unnest(recent.seen) as one where one > d.sequence
         except
-        select unnest(handled) from recent)
+        -- Without concurrency, no message is waiting, and reading the handled ones would only take time.
+        select unnest(handled) from recent
+        where exists (select from d where d.unhandled <> '{}') or exists (select from recent where seen <> '{}'))
     select coalesce((select min(sequence) - 1 from waiting), max(sequence)), max(sequence), array(select sequence from waiting),
         max(delivery), max(stored_at), max(placed_at)
     from (select sequence, delivery, stored_at, placed_at from d union all select sequence, delivery, stored_at, placed_at from recent) as places
