@@ -287,7 +287,7 @@ func TestInboxSQLGivesAPIRolesNothing(t *testing.T) {
 	const countOpen = `select count(distinct oid) from pg_class, aclexplode(relacl) where grantee = $1::text::regrole`
 	l.installInbox()
 	l.require(0, countOpen, anon)
-	l.require(8, countOpen+` and relkind = 'r'`, service)
+	l.require(10, countOpen+` and relkind = 'r'`, service)
 
 	l.exec(`grant all on inbox to ` + anon) // as an earlier release has left it
 	l.installInbox()

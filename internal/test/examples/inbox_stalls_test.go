@@ -61,7 +61,11 @@ func checkLimitsOnPulls(l *inboxLab) {
 func checkDroppedTables(l *inboxLab) {
 	for _, tables := range []string{"inbox, dead_letters, inbox_leases, inbox_durables, inbox_subjects, inbox_announcements, inbox_places, inbox_pruning, inbox_failures, inbox_marks", "dead_letters"} {
 		p := l.startRecorder()
-		l.exec(`drop table ` + tables + ` cascade`)
+		// The drop and the consumer's check lock the tables in different orders, so Postgres can end either as a deadlock.
+		testenv.Eventually(l, "the drop", func() bool {
+			_, err := l.sql.Exec(l.Context(), `drop table `+tables+` cascade`)
+			return err == nil
+		})
 		if p.Wait(patience) == 0 || !strings.Contains(p.Logs(), "inbox.sql") {
 			l.Errorf("the consumer doesn't end with the remedy after the drop of %s", tables)
 		}
