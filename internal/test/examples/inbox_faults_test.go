@@ -30,6 +30,9 @@ const trialKeys = 7
 // trialWindow applies with concurrency.
 const trialWindow = 100
 
+// maxBacklog is how far the publisher may be ahead. On a busy machine, single events are slower than the publisher.
+const maxBacklog = 1500
+
 // trialVariant describes the servers and the consumer of a trial.
 type trialVariant struct {
 	natsVersion string
@@ -39,7 +42,7 @@ type trialVariant struct {
 	concurrency int
 }
 
-// faultTrial has two replicas, each behind proxies of its own, and a publisher that never pauses.
+// faultTrial has two replicas, each behind proxies of its own, and a publisher that pauses only at maxBacklog.
 type faultTrial struct {
 	*inboxLab
 	trialVariant
@@ -53,6 +56,8 @@ type faultTrial struct {
 	isInOrder bool
 	// published is the number of the last event that the stream has acknowledged.
 	published atomic.Int64
+	// handled is the last count of the effects.
+	handled atomic.Int64
 }
 
 type replica struct {
@@ -94,6 +99,9 @@ var inboxFaults = map[string]func(*faultTrial, *replica){
 		r.server.Kill()
 		r.server.Start()
 		f.awaitJetStream()
+		if f.natsVersion == testenv.OldestNATS && f.nodes > 1 && f.retention == jetstream.WorkQueuePolicy {
+			f.electOtherLeader(r.server)
+		}
 	},
 	"NATS server cut off": func(f *faultTrial, r *replica) {
 		r.server.CutOff()
@@ -310,6 +318,22 @@ func (f *faultTrial) awaitJetStream() {
 	}
 }
 
+// electOtherLeader takes the step of docs/rare-faults.md for a work queue's consumer that waits after a crash.
+func (f *faultTrial) electOtherLeader(crashed *testenv.NATSProcess) {
+	name := fmt.Sprint("node", slices.Index(f.servers, crashed)+1)
+	testenv.Eventually(f, "a leader other than "+name, func() bool {
+		consumer, err := f.js.Consumer(f.Context(), "EVENTS", "recorder")
+		if err != nil {
+			return false
+		}
+		leader := consumer.CachedInfo().Cluster.Leader
+		if leader == name {
+			_, _ = f.js.Conn().Request("$JS.API.CONSUMER.LEADER.STEPDOWN.EVENTS.recorder", nil, time.Second) // the next round checks the result
+		}
+		return leader != name && leader != ""
+	})
+}
+
 // start acts as a supervisor for the last release's recorder, which ends if it starts during an election.
 func (f *faultTrial) start(r *replica, program []string) {
 	f.launch(r, program)
@@ -340,6 +364,9 @@ func (f *faultTrial) launch(r *replica, program []string) {
 // follows it, so that the ack floor passes messages without an effect.
 func (f *faultTrial) publishNext(ctx context.Context) error {
 	n := f.published.Load() + 1
+	if n > f.handled.Load()+maxBacklog {
+		return nil
+	}
 	for {
 		attempt, cancel := context.WithTimeout(ctx, time.Second)
 		_, err := f.js.PublishMsg(attempt, newKeyedEvent(n))
@@ -352,17 +379,23 @@ func (f *faultTrial) publishNext(ctx context.Context) error {
 	}
 }
 
+func (f *faultTrial) countEffects() int {
+	effects := f.count(`select count(*) from effects`)
+	f.handled.Store(int64(effects))
+	return effects
+}
+
 func (f *faultTrial) awaitProgress() { f.awaitEffects(100) }
 
 // awaitEffects waits for so many more effects. The first must come within maxPause.
 func (f *faultTrial) awaitEffects(more int) {
-	before := f.count(`select count(*) from effects`)
-	testenv.EventuallyWithin(f, maxPause, "the next effect", func() bool { return f.count(`select count(*) from effects`) > before })
-	testenv.Eventually(f, "more effects", func() bool { return f.count(`select count(*) from effects`) > before+more })
+	before := f.countEffects()
+	testenv.EventuallyWithin(f, maxPause, "the next effect", func() bool { return f.countEffects() > before })
+	testenv.Eventually(f, "more effects", func() bool { return f.countEffects() > before+more })
 }
 
 // awaitProgressAfterElections is awaitProgress without the limit, since NATS can take long to notice that a leader is gone.
 func (f *faultTrial) awaitProgressAfterElections() {
 	goal := f.published.Load() + 100
-	testenv.Eventually(f, "more effects", func() bool { return f.count(`select count(*) from effects`) > int(goal) })
+	testenv.Eventually(f, "more effects", func() bool { return f.countEffects() > int(goal) })
 }
