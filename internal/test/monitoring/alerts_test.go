@@ -71,7 +71,7 @@ func TestEveryGraveProblemHasAnAlert(t *testing.T) {
 	var firing []string
 	for _, k := range problem.Kinds {
 		cases += fmt.Sprintf("  - {series: 'outbox_relay_problems{instance=%q, kind=%[1]q, effect=%q}', values: '1x360 0x30'}\n", k.Name, k.Effect)
-		if k.Effect != problem.Notice || k == problem.StreamFilling || k == problem.ReplicaOffline {
+		if k.Effect != problem.Notice || k == problem.StreamFilling || k == problem.ReplicaOffline || k == problem.RestoreUnchecked {
 			firing = append(firing, fmt.Sprintf("{labels: '{instance=%q}', value: 1}", k.Name))
 		}
 	}
