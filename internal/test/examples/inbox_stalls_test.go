@@ -12,9 +12,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -64,6 +66,9 @@ func checkDroppedTables(l *inboxLab) {
 		// The drop and the consumer's check lock the tables in different orders, so Postgres can end either as a deadlock.
 		testenv.Eventually(l, "the drop", func() bool {
 			_, err := l.sql.Exec(l.Context(), `drop table `+tables+` cascade`)
+			if err != nil && !postgres.HasCode(err, pgerrcode.DeadlockDetected) {
+				l.Fatal(err)
+			}
 			return err == nil
 		})
 		if p.Wait(patience) == 0 || !strings.Contains(p.Logs(), "inbox.sql") {
