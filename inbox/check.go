@@ -11,7 +11,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -107,7 +106,7 @@ func (p *process) check(ctx context.Context, check core.Check) {
 			return func() { p.reportCheck(check, ready, &info) }
 		}
 		if _, isFromNATS := errors.AsType[natsError](err); isFromNATS && durableID != "" {
-			_ = p.queryRow(ctx, nil, "inbox_announce", durableID, p.id, request.Subjects) // the next check tries again
+			_ = p.db.call(ctx, newCall(nil, "inbox_announce", durableID, p.id, request.Subjects)) // the next check tries again
 		}
 		return func() { p.reportFailedCheck(ctx, err) }
 	})
@@ -115,13 +114,13 @@ func (p *process) check(ctx context.Context, check core.Check) {
 
 // followPlan returns the step "ready". The request then has the info that this step was based on.
 func (p *process) followPlan(ctx context.Context, request *planRequest) (step planStep, err error) {
-	if err := p.checkSQL(ctx); err != nil {
+	if err := p.checkSQL(ctx, p.db); err != nil {
 		return step, err
 	}
 	if request.Info, err = p.api.readDurable(ctx); err != nil {
 		return step, err
 	}
-	err = p.runOwnTransaction(ctx, p.timeout(), func(ctx context.Context, tx pgx.Tx) (err error) {
+	err = p.db.runOwnTransaction(ctx, p.timeout(), func(ctx context.Context, tx caller) (err error) {
 		if step, err = p.readStep(ctx, tx, request); err == nil && step.Step != "ready" {
 			return errNotReady
 		}
@@ -131,7 +130,7 @@ func (p *process) followPlan(ctx context.Context, request *planRequest) (step pl
 		return step, err
 	}
 	for range maxSteps {
-		err := p.runOwnTransaction(ctx, stepTimeout, func(ctx context.Context, tx pgx.Tx) (err error) {
+		err := p.db.runOwnTransaction(ctx, stepTimeout, func(ctx context.Context, tx caller) (err error) {
 			step, err = p.takeLockedStep(ctx, tx, request)
 			return err
 		})
@@ -151,21 +150,21 @@ func (p *process) followPlan(ctx context.Context, request *planRequest) (step pl
 	return step, natsError{errors.New("the durable consumer's config doesn't stay as the library writes it: check what else changes it")}
 }
 
-func (p *process) readStep(ctx context.Context, tx pgx.Tx, request *planRequest) (step planStep, err error) {
+func (p *process) readStep(ctx context.Context, tx caller, request *planRequest) (step planStep, err error) {
 	request.SkipsReport = time.Now().Before(p.nextReportAt)
 	argument, err := json.Marshal(request)
 	if err != nil {
 		return step, err
 	}
 	var result string
-	if err := p.callFunction(ctx, tx, &result, "inbox_plan", string(argument)); err != nil {
+	if err := tx.call(ctx, newCall(&result, "inbox_plan", string(argument))); err != nil {
 		return step, err
 	}
 	return step, json.Unmarshal([]byte(result), &step)
 }
 
-func (p *process) takeLockedStep(ctx context.Context, tx pgx.Tx, request *planRequest) (step planStep, err error) {
-	if err := p.callFunction(ctx, tx, nil, "inbox_lock_durable", request.Stream, request.Durable); err != nil {
+func (p *process) takeLockedStep(ctx context.Context, tx caller, request *planRequest) (step planStep, err error) {
+	if err := tx.call(ctx, newCall(nil, "inbox_lock_durable", request.Stream, request.Durable)); err != nil {
 		return step, err
 	}
 	if request.Info, err = p.api.readDurable(ctx); err != nil {

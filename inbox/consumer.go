@@ -27,7 +27,8 @@ var (
 	natsFilter = regexp.MustCompile(`^([^\s.]+\.)*[^\s.]+$`)
 )
 
-// Consumer is a durable consumer of JetStream with an inbox. Name, Stream, DB and one of Do and DoBatch are required.
+// Consumer is a durable consumer of JetStream with an inbox. Name and Stream are required, and either a Handler, or DB
+// with one of Do and DoBatch.
 //
 // Several processes can run the same consumer. One of them handles the events, and another takes over if it stops.
 type Consumer struct {
@@ -71,6 +72,9 @@ type Consumer struct {
 	// Do does the work for an event, in the transaction that records it. If it commits or rolls back that transaction, the
 	// attempt fails; savepoints are allowed. It must return when its context ends. A panic is a failed attempt.
 	Do func(context.Context, pgx.Tx, Event) error
+
+	// Handler takes the place of DB, Do and DoBatch, for work that uses an ORM or database/sql. An [Adapter] returns it.
+	Handler Handler
 
 	// Timeout limits each transaction. Postgres enforces it, too, so a frozen process frees its locks. If a process dies during a
 	// transaction, all events wait about this long.
@@ -149,11 +153,10 @@ func (c *Consumer) run(ctx context.Context, js jetstream.JetStream) error {
 }
 
 func (c *Consumer) validate() error {
+	if err := c.validateDatabase(); err != nil {
+		return err
+	}
 	switch {
-	case c.DB == nil:
-		return errors.New("set DB")
-	case (c.Do == nil) == (c.DoBatch == nil):
-		return errors.New("set either Do or DoBatch")
 	case c.Subject != "" && len(c.Subjects) > 0:
 		return errors.New("set either Subject or Subjects")
 	case !natsName.MatchString(c.Stream):
@@ -166,9 +169,6 @@ func (c *Consumer) validate() error {
 		return fmt.Errorf("the Concurrency is %d: set a positive number, or 0 to keep all events in order", c.Concurrency)
 	case c.Concurrency > 1 && c.window() < c.Concurrency:
 		return fmt.Errorf("the Window is %d: set at least the Concurrency of %d, or 0 for the default", c.Window, c.Concurrency)
-	case c.Concurrency > 1 && int(c.DB.Config().MaxConns) < c.Concurrency+ownConnections:
-		return fmt.Errorf("the pool has %d connections, and a Concurrency of %d needs %d: raise pool_max_conns",
-			c.DB.Config().MaxConns, c.Concurrency, c.Concurrency+ownConnections)
 	case c.GiveUpAfter != 0 && c.GiveUpAfter < time.Millisecond:
 		return fmt.Errorf("GiveUpAfter is %s: set a duration such as 5*time.Minute", c.GiveUpAfter)
 	case c.timeout() < time.Millisecond:
@@ -178,6 +178,23 @@ func (c *Consumer) validate() error {
 		if !natsFilter.MatchString(subject) {
 			return fmt.Errorf("the subject %q is invalid: set one such as events.order.*, without spaces and empty parts", subject)
 		}
+	}
+	return nil
+}
+
+func (c *Consumer) validateDatabase() error {
+	switch {
+	case c.Handler != nil && (c.DB != nil || c.Do != nil || c.DoBatch != nil):
+		return errors.New("with a Handler, don't set DB, Do or DoBatch")
+	case c.Handler != nil:
+		return c.Handler.validate()
+	case c.DB == nil:
+		return errors.New("set DB, or a Handler")
+	case (c.Do == nil) == (c.DoBatch == nil):
+		return errors.New("set either Do or DoBatch")
+	case c.Concurrency > 1 && int(c.DB.Config().MaxConns) < c.Concurrency+ownConnections:
+		return fmt.Errorf("the pool has %d connections, and a Concurrency of %d needs %d: raise pool_max_conns",
+			c.DB.Config().MaxConns, c.Concurrency, c.Concurrency+ownConnections)
 	}
 	return nil
 }

@@ -6,8 +6,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"outbox-relay/inbox/internal/core"
 )
 
@@ -29,8 +27,8 @@ func (p *process) saveDeadLetter(ctx context.Context, save core.Save) {
 	mayPass := save.Reason == core.SaveFailing || save.Reason == core.SaveBlocking
 	p.begin(func() func() {
 		var result Result
-		err := p.runOwnTransaction(ctx, p.timeout(), func(ctx context.Context, tx pgx.Tx) error {
-			return p.callFunction(ctx, tx, (*string)(&result), "inbox_save_failure", args...)
+		err := p.db.runOwnTransaction(ctx, p.timeout(), func(ctx context.Context, tx caller) error {
+			return tx.call(ctx, newCall((*string)(&result), "inbox_save_failure", args...))
 		})
 		if err != nil {
 			result = ResultFailed
@@ -71,7 +69,7 @@ func (p *process) retryDeadLetter(ctx context.Context) {
 		isAttempted := letter != nil && *letter != 0
 		err := a.err
 		if isAttempted && err != nil {
-			err = p.queryRow(ctx, nil, "inbox_reschedule", *letter, []byte(a.err.Error()), classifyFailure(a) == core.Malformed, p.timeLimit() > 0)
+			err = p.db.call(ctx, newCall(nil, "inbox_reschedule", *letter, []byte(a.err.Error()), classifyFailure(a) == core.Malformed, p.timeLimit() > 0))
 		}
 		return func() {
 			if isAttempted {
@@ -89,27 +87,19 @@ func (p *process) retryDeadLetter(ctx context.Context) {
 func (p *process) attemptDeadLetter(ctx context.Context, link link) (letter *int64, a attempt) {
 	a = newAttempt(Event{})
 	began := time.Now()
-	t := p.newHandlerTransaction()
-	t.opening.Queue(`select `+p.formatCall("inbox_lock_retry", 4), p.Name, link.durableID, link.instance, link.subjects).
-		QueryRow(func(row pgx.Row) error { return row.Scan(&letter) })
-	a.err = p.runHandlerTransaction(ctx, core.RetryJob, t, func(ctx context.Context, tx pgx.Tx) error {
+	lock := newCall(&letter, "inbox_lock_retry", p.Name, link.durableID, link.instance, link.subjects)
+	a.err = p.runHandlerTransaction(ctx, core.RetryJob, lock, func(ctx context.Context, tx handlerCaller) error {
 		if letter == nil || *letter == 0 {
 			return nil
 		}
-		var source, id, version string
-		var subject, headers, payload []byte
-		err := tx.QueryRow(ctx, `select result, source, event_id, version, subject, headers, payload from `+p.formatCall("inbox_claim_letter", 1), *letter).
-			Scan((*string)(&a.results[0]), &source, &id, &version, &subject, &headers, &payload)
-		if err != nil {
-			return p.explain(err)
+		var claims []claim
+		if err := tx.call(ctx, newCall(&claims, "inbox_claim_letter", *letter)); err != nil {
+			return err
 		}
-		e := newEvent(string(subject), parseHeader(headers), payload)
-		e.Source = source
-		e.ID = id
-		e.Version = version
-		a.events[0] = e
-		a.hasReachedHandler = a.results[0] == ResultHandled
-		return p.callHandler(ctx, tx, a.listNewEvents())
+		saved := claims[0]
+		a.events[0] = newEvent(string(saved.Subject), parseHeader(saved.Headers), saved.Payload)
+		a.applyClaim(0, saved)
+		return a.handleNewEvents(ctx, tx)
 	})
 	a.duration = time.Since(began)
 	return letter, a

@@ -14,6 +14,8 @@
 //		}}
 //	return consumer.Run(ctx, js)
 //
+// With an ORM or database/sql, see [Adapter]. The package inboxtest tests a handler without NATS.
+//
 // # Errors
 //
 // If the handler returns an error, its transaction is rolled back, and the event is tried again. Later events wait. The delay between

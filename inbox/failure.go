@@ -38,14 +38,27 @@ var rejectionCodes = regexp.MustCompile(`^(22|23|54)`)
 
 // isRejection reports whether Postgres or pgx has refused a value, as opposed to Postgres being down, locked or not yet migrated.
 func isRejection(err error) bool {
-	pgErr, isFromPostgres := errors.AsType[*pgconn.PgError](err)
+	pgErr, isFromPostgres := errors.AsType[postgresError](err)
 	// pgx itself refuses a number that is too large for its column, and has no error type for that. In a COPY, Postgres quotes that error.
-	if !isFromPostgres || pgErr.Code == codeQueryCanceled {
+	if !isFromPostgres || pgErr.SQLState() == codeQueryCanceled {
 		return strings.Contains(err.Error(), "unable to encode") && !strings.Contains(err.Error(), "cannot find encode plan")
 	}
-	if pgErr.Routine == "pq_getmsgend" { // the text of the statement has a NUL
+	routine, constraint := readDetails(pgErr)
+	if routine == "pq_getmsgend" { // the text of the statement has a NUL
 		return true
 	}
-	lacksPartition := pgErr.Code == codeCheckViolation && pgErr.ConstraintName == ""
-	return rejectionCodes.MatchString(pgErr.Code) && !lacksPartition && pgErr.Code != codeSequenceExhausted
+	code := pgErr.SQLState()
+	lacksPartition := code == codeCheckViolation && constraint == ""
+	return rejectionCodes.MatchString(code) && !lacksPartition && code != codeSequenceExhausted
+}
+
+// readDetails returns the function of Postgres that has raised the error, and the name of any violated constraint.
+func readDetails(err postgresError) (routine, constraint string) {
+	switch err := err.(type) { //nolint:errorlint // err is unwrapped already
+	case *pgconn.PgError:
+		return err.Routine, err.ConstraintName
+	case interface{ Get(field byte) string }: // lib/pq
+		return err.Get('R'), err.Get('n')
+	}
+	return "", ""
 }

@@ -5,8 +5,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"outbox-relay/inbox/internal/core"
 )
 
@@ -42,15 +40,15 @@ func (p *process) handle(ctx context.Context, action core.Handle) {
 		a.err = p.readKeys(a)
 		a.hasReachedHandler = a.err != nil
 		if a.err == nil {
-			t := p.newHandlerTransaction()
-			p.queueClaim(t.opening, link, action, a)
-			a.err = p.runHandlerTransaction(ctx, job, t, func(ctx context.Context, tx pgx.Tx) error {
+			var claims []claim
+			a.err = p.runHandlerTransaction(ctx, job, p.newClaimCall(&claims, link, action, a.keys), func(ctx context.Context, tx handlerCaller) error {
+				for i, c := range claims {
+					a.applyClaim(i, c)
+				}
 				if err := p.saveFollowers(ctx, tx, link, batch, a); err != nil {
 					return err
 				}
-				newEvents := a.listNewEvents()
-				a.hasReachedHandler = len(newEvents) > 0
-				return p.callHandler(ctx, tx, newEvents)
+				return a.handleNewEvents(ctx, tx)
 			})
 		}
 		a.duration = time.Since(began)
@@ -78,8 +76,8 @@ func (c *Consumer) readKeys(a attempt) (err error) {
 	return nil
 }
 
-// queueClaim queues the claim of the messages. Its result sets the attempt's results, and the keys of its events.
-func (p *process) queueClaim(statements *pgx.Batch, link link, action core.Handle, a attempt) {
+// newClaimCall returns the call that claims the messages. Its result has a claim for each.
+func (p *process) newClaimCall(result *[]claim, link link, action core.Handle, keys [][]byte) call {
 	batch := action.Messages
 	var newestDelivery uint64
 	sequences := make([]int64, len(batch))
@@ -93,27 +91,25 @@ func (p *process) queueClaim(statements *pgx.Batch, link link, action core.Handl
 		subjects[i] = []byte(m.Subject)
 		headers[i] = formatHeader(m.Header)
 	}
-	args := []any{p.Name, link.durableID, link.instance, newestDelivery, sequences, times, subjects, headers, a.keys, action.Seen}
-	sql := `select result, source, event_id, version from ` + p.formatCall("inbox_claim_messages", len(args))
-	statements.Queue(sql, args...).Query(func(rows pgx.Rows) error {
-		for i := 0; rows.Next(); i++ {
-			e := &a.events[i]
-			if err := rows.Scan((*string)(&a.results[i]), &e.Source, &e.ID, &e.Version); err != nil {
-				return err
-			}
-		}
-		return rows.Err()
-	})
+	return newCall(result, "inbox_claim_messages", p.Name, link.durableID, link.instance, newestDelivery, sequences, times, subjects, headers, keys, action.Seen)
+}
+
+// applyClaim sets the result of event i, and the key that the inbox has recorded for it.
+func (a attempt) applyClaim(i int, c claim) {
+	a.results[i] = c.Result
+	a.events[i].Source = c.Source
+	a.events[i].ID = c.EventID
+	a.events[i].Version = c.Version
 }
 
 // saveFollowers saves the messages that the claim has found held.
-func (p *process) saveFollowers(ctx context.Context, tx pgx.Tx, link link, batch []core.Message, a attempt) error {
+func (p *process) saveFollowers(ctx context.Context, tx caller, link link, batch []core.Message, a attempt) error {
 	for i, m := range batch {
 		if a.results[i] != ResultFollower {
 			continue
 		}
 		var isNew bool
-		if err := p.callFunction(ctx, tx, &isNew, "inbox_save_letter", p.listLetterValues(link, m, a.keys[i], nil)...); err != nil {
+		if err := tx.call(ctx, newCall(&isNew, "inbox_save_letter", p.listLetterValues(link, m, a.keys[i], nil)...)); err != nil {
 			return err
 		}
 		if !isNew {
@@ -173,10 +169,10 @@ func (p *process) offer(ctx context.Context, messages []core.Message) {
 	p.begin(func() func() {
 		dropped := 0
 		var verdict core.Verdict
-		err := p.runOwnTransaction(ctx, p.timeout(), func(ctx context.Context, tx pgx.Tx) error {
+		err := p.db.runOwnTransaction(ctx, p.timeout(), func(ctx context.Context, tx caller) error {
 			for _, m := range messages {
-				err := p.callFunction(ctx, tx, (*string)(&verdict), "inbox_offer",
-					p.Name, link.durableID, link.instance, m.Delivery, m.Sequence, m.StoredAt, []byte(m.Subject), formatHeader(m.Header), m.Data)
+				err := tx.call(ctx, newCall((*string)(&verdict), "inbox_offer",
+					p.Name, link.durableID, link.instance, m.Delivery, m.Sequence, m.StoredAt, []byte(m.Subject), formatHeader(m.Header), m.Data))
 				if err != nil || verdict != core.Dropped {
 					return err
 				}

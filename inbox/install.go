@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
@@ -17,6 +16,9 @@ var installSQL string
 
 // sqlVersion is the oldest version of inbox.sql that this package works with.
 const sqlVersion = 2
+
+// setSchemaSQL passes the schema to installSQL.
+const setSchemaSQL = `select set_config('inbox.schema', $1, true)`
 
 // poolerAdvice is for errors about prepared statements.
 const poolerAdvice = "behind PgBouncer, set its max_prepared_statements, or add default_query_exec_mode=cache_describe to the URL"
@@ -32,12 +34,17 @@ const poolerAdvice = "behind PgBouncer, set its max_prepared_statements, or add 
 func Install(ctx context.Context, db *pgxpool.Pool, schema string) error {
 	// Read committed lets this transaction see an installation that another process commits while this one waits for the lock.
 	err := pgx.BeginTxFunc(ctx, db, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, `select set_config('inbox.schema', $1, true)`, schema); err != nil {
+		if _, err := tx.Exec(ctx, setSchemaSQL, schema); err != nil {
 			return err
 		}
 		_, err := tx.Exec(ctx, installSQL)
 		return err
 	})
+	return explainInstall(err)
+}
+
+// explainInstall adds the remedy to an error of an installation. It returns nil for nil.
+func explainInstall(err error) error {
 	if hasCode(err, codeInsufficientPrivilege) {
 		return fmt.Errorf("install the inbox: %w: install it once as the database's owner", err)
 	}
@@ -70,18 +77,24 @@ const (
 	codeUnlinked   = "55I01"
 )
 
+// postgresError is an error that Postgres has reported. Those of pgx and lib/pq have this method.
+type postgresError interface {
+	error
+	SQLState() string
+}
+
 func hasCode(err error, codes ...string) bool {
-	pgErr, isFromPostgres := errors.AsType[*pgconn.PgError](err)
-	return isFromPostgres && slices.Contains(codes, pgErr.Code)
+	pgErr, isFromPostgres := errors.AsType[postgresError](err)
+	return isFromPostgres && slices.Contains(codes, pgErr.SQLState())
 }
 
 // checkSQL returns a fatalError if the inbox's SQL is missing or too old.
-func (c *Consumer) checkSQL(ctx context.Context) error {
+func (c *Consumer) checkSQL(ctx context.Context, db caller) error {
 	var version int
-	err := c.queryRow(ctx, &version, "inbox_version")
+	err := db.call(ctx, newCall(&version, "inbox_version"))
 	switch {
 	case hasCode(err, codeUndefinedFunction, codeUndefinedSchema):
-		return fatalError{fmt.Errorf("the inbox's SQL is not installed: %s", c.adviseInstall())}
+		return fatalError{fmt.Errorf("the inbox's SQL is not installed, or too old: %s", c.adviseInstall())}
 	case err == nil && version < sqlVersion:
 		return fatalError{fmt.Errorf("the inbox's SQL has version %d, and this library needs %d: %s", version, sqlVersion, c.adviseInstall())}
 	}
@@ -108,7 +121,11 @@ func (c *Consumer) explain(err error) error {
 }
 
 func (c *Consumer) adviseInstall() string {
-	advice := fmt.Sprintf("as the database's owner, call inbox.Install(ctx, db, %q), or run this module's inbox.sql", c.Schema)
+	install := fmt.Sprintf("inbox.Install(ctx, db, %q)", c.Schema)
+	if c.Handler != nil {
+		install = fmt.Sprintf("the adapter's Install(ctx, %q)", c.Schema)
+	}
+	advice := "as the database's owner, call " + install + ", or run this module's inbox.sql"
 	if c.Schema != "" {
 		advice += " with the setting inbox.schema"
 	}

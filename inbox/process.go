@@ -23,6 +23,7 @@ type process struct {
 	*Consumer
 	log *slog.Logger
 	api streamAPI
+	db  database
 	// id is the name under which this process holds the lease, and announces its subjects.
 	id   string
 	core *core.Process
@@ -57,6 +58,7 @@ func newProcess(c *Consumer, js jetstream.JetStream) *process {
 		Consumer:   c,
 		log:        c.logger(),
 		api:        newStreamAPI(js, c.Stream, c.durableName()),
+		db:         c.openDatabase(),
 		id:         rand.Text(),
 		core:       core.New(config),
 		results:    make(chan func(), config.Concurrency),
@@ -170,7 +172,7 @@ func (p *process) lease(ctx context.Context, duration time.Duration) {
 	key := p.link.leaseKey
 	p.begin(func() func() {
 		var hasLease bool
-		err := p.queryRow(ctx, &hasLease, "inbox_lease", key, p.id, duration.Milliseconds())
+		err := p.db.call(ctx, newCall(&hasLease, "inbox_lease", key, p.id, duration.Milliseconds()))
 		if err == nil {
 			return func() { p.core.Leased(hasLease) }
 		}
@@ -191,6 +193,6 @@ func (p *process) leave(ctx context.Context) {
 	_ = p.api.nc.FlushTimeout(leaveTimeout) // the last acks are still in the connection's buffer
 	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
-	_ = p.queryRow(ctx, nil, "inbox_lease", p.link.leaseKey, p.id, 0)
-	_ = p.queryRow(ctx, nil, "inbox_announce", p.link.durableID, p.id, []string{})
+	_ = p.db.call(ctx, newCall(nil, "inbox_lease", p.link.leaseKey, p.id, 0))
+	_ = p.db.call(ctx, newCall(nil, "inbox_announce", p.link.durableID, p.id, []string{}))
 }

@@ -4,7 +4,7 @@
 /** @import { Message, Pull, State } from './core/types.js' */
 /** @import { Info } from './internal.js' */
 const { randomUUID } = require('node:crypto')
-const { limitTime } = require('./database.js')
+const { limitTime } = require('./connection.js')
 
 // Limits each request to JetStream's API.
 const requestTimeoutMillis = 5_000

@@ -1,11 +1,9 @@
 // This file carries out the steps of the SQL function inbox_plan. ../sql/plan.sql describes them.
-/** @import { PoolClient } from 'pg' */
 /** @import { StreamAPI } from './api.js' */
 /** @import { Check } from './core/types.js' */
-/** @import { Info, Ready, Step } from './internal.js' */
+/** @import { Caller, Database, Info, Ready, Step } from './internal.js' */
 /** @import { Log } from './log.js' */
 /** @import { Settings } from './settings.js' */
-/** @import { Database } from './transaction.js' */
 const { consumerNotFound, nanosPerMilli, NatsError, requestTimeoutMillis } = require('./api.js')
 const { describeError, FatalError } = require('./failure.js')
 const { checkSQL } = require('./install.js')
@@ -40,7 +38,7 @@ class Planner {
   #streamInfo = ''
 
   /**
-   * @param {{ settings: Settings<T>, database: Database<T>, api: StreamAPI, log: Log, id: string, health: { nextAt: number } }} process
+   * @param {{ settings: Settings<T>, database: Database, api: StreamAPI, log: Log, id: string, health: { nextAt: number } }} process
    * @param {Check} check
    */
   constructor({ settings, database, api, log, id, health }, { isStart, drop, held }) {
@@ -60,7 +58,7 @@ class Planner {
    * @returns {Promise<{ ready: Ready, info: Info }>}
    */
   async follow() {
-    await checkSQL(this.#settings)
+    await checkSQL(this.#database, this.#settings.inbox.schema)
     this.#info = await this.#api.readDurable()
     let step = await this.#database.runOwnTransaction((tx) => this.#readStep(tx), { shouldCommit: ({ step }) => step === 'ready' })
     for (let taken = 0; step.step !== 'ready'; taken++) {
@@ -74,20 +72,20 @@ class Planner {
   }
 
   /**
-   * @param {PoolClient} tx
+   * @param {Caller} tx
    * @returns {Promise<Step>}
    */
   async #readStep(tx) {
     const streamInfo = this.#streamInfo && `, "stream_info": ${this.#streamInfo}`
     const skipsReport = performance.now() < this.#health.nextAt
     /** @type {string} */
-    const step = await this.#database.call(tx, 'inbox_plan', [`${this.#request}, "skips_report": ${skipsReport}, "info": ${this.#info}${streamInfo}}`])
+    const step = await tx.call('inbox_plan', [`${this.#request}, "skips_report": ${skipsReport}, "info": ${this.#info}${streamInfo}}`])
     return JSON.parse(step)
   }
 
-  /** @param {PoolClient} tx */
+  /** @param {Caller} tx */
   async #takeLockedStep(tx) {
-    await this.#database.call(tx, 'inbox_lock_durable', [this.#settings.inbox.stream, this.#settings.durable])
+    await tx.call('inbox_lock_durable', [this.#settings.inbox.stream, this.#settings.durable])
     this.#info = await this.#api.readDurable()
     const step = await this.#readStep(tx)
     if (step.step === 'missing') throw new NatsError('consumer not found', { code: consumerNotFound })

@@ -12,6 +12,15 @@ const unusableID = '22I01'
 const setAside = '22I02'
 const unlinked = '55I01'
 
+// Other SQLSTATEs
+const checkViolation = '23514'
+const sequenceExhausted = '2200H'
+const invalidCursorName = '34000'
+const inFailedTransaction = '25P02'
+
+// The names of errors with which an ORM itself refuses a value.
+const validationErrors = ['PrismaClientValidationError', 'SequelizeValidationError']
+
 /**
  * Returns an error and its chain of causes. It goes by the fields: instanceof fails in Jest, and if a project has two copies of pg.
  * @param {unknown} err
@@ -23,7 +32,9 @@ function listCauses(err) {
   let next = /** @type {Record<string, unknown> | null | undefined} */ (err)
   while (typeof next === 'object' && next !== null && !causes.has(next)) {
     causes.add(next)
-    next = /** @type {typeof next} */ (next.cause)
+    const meta = /** @type {{ driverAdapterError?: unknown } | undefined} */ (next.meta)
+    // TypeORM, Sequelize and Prisma have fields of their own for the cause.
+    next = /** @type {typeof next} */ (next.cause ?? next.driverError ?? next.original ?? meta?.driverAdapterError)
   }
   return [...causes]
 }
@@ -33,7 +44,14 @@ function listCauses(err) {
  * @param {unknown} err
  */
 function findPostgresError(err) {
-  return listCauses(err).find((cause) => 'severity' in cause && 'code' in cause)
+  for (const cause of listCauses(err)) {
+    if ('originalCode' in cause) { // Prisma's, which lacks the other fields
+      const message = String(cause.originalMessage)
+      return { code: cause.originalCode, hasConstraint: !/partition/i.test(message) || message.includes('check constraint'), routine: undefined }
+    }
+    if ('severity' in cause && 'code' in cause) return { code: cause.code, hasConstraint: Boolean(cause.constraint), routine: cause.routine }
+  }
+  return undefined
 }
 
 /**
@@ -59,24 +77,35 @@ function classifyFailure(err) {
 const rejectionCodes = /^(22|23|54)/
 
 /**
- * Reports whether Postgres has refused a value, as opposed to being down, locked or not yet migrated.
+ * Reports whether Postgres or an ORM has refused a value, as opposed to Postgres being down, locked or not yet migrated.
  * @param {unknown} err
  */
 function isRejection(err) {
-  const { code, constraint, routine } = findPostgresError(err) ?? {}
+  if (listCauses(err).some(({ name }) => validationErrors.includes(String(name)))) return true
+  const { code, hasConstraint, routine } = findPostgresError(err) ?? {}
   if (routine === 'pq_getmsgend') return true // the text of the statement has a NUL
-  const lacksPartition = code === '23514' && !constraint
-  const isSequenceExhausted = code === '2200H'
-  return rejectionCodes.test(String(code)) && !lacksPartition && !isSequenceExhausted
+  const lacksPartition = code === checkViolation && !hasConstraint
+  return rejectionCodes.test(String(code)) && !lacksPartition && code !== sequenceExhausted
+}
+
+/**
+ * Wraps an error that shows that the handler has ended the transaction. It returns any other as it is.
+ * @param {unknown} err
+ */
+function explainEnd(err) {
+  return hasCode(err, invalidCursorName, inFailedTransaction) ? new Error(transactionEnded, { cause: err }) : err
 }
 
 /** @param {unknown} err */
 function describeError(err) {
-  return listCauses(err).map(String).join(': ') || String(err)
+  // Some ORMs have a plain object as the cause, or repeat its message.
+  const texts = listCauses(err).map((cause) => cause.toString === Object.prototype.toString ? String(cause.originalMessage ?? '') : String(cause))
+  return texts.filter((text, i) => text && !texts[i - 1]?.includes(text)).join(': ') || String(err)
 }
 
 exports.classifyFailure = classifyFailure
 exports.describeError = describeError
+exports.explainEnd = explainEnd
 exports.FatalError = FatalError
 exports.hasCode = hasCode
 exports.Malformed = Malformed

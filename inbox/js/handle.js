@@ -1,13 +1,10 @@
-/** @import { PoolClient } from 'pg' */
 /** @import { Core } from './core/process.js' */
 /** @import { Handle, Message, Postpone, Save, Verdict } from './core/types.js' */
-/** @import { Attempt, Claim, Item, Link, Report } from './internal.js' */
+/** @import { Attempt, Claim, Database, HandlerCaller, Item, Link, Report } from './internal.js' */
 /** @import { Log } from './log.js' */
 /** @import { Settings } from './settings.js' */
-/** @import { Database } from './transaction.js' */
 /** @import { Outcome } from './types.js' */
 const { classifyFailure, describeError } = require('./failure.js')
-const { guardTransaction } = require('./guard.js')
 const { readKey } = require('./lanes.js')
 const { decodeEvent, newEvent } = require('./message.js')
 
@@ -31,7 +28,7 @@ class Handler {
    */
   #succeededAt
 
-  /** @param {{ settings: Settings<T>, database: Database<T>, log: Log, core: Core }} process */
+  /** @param {{ settings: Settings<T>, database: Database, log: Log, core: Core }} process */
   constructor({ settings, database, log, core }) {
     this.#settings = settings
     this.#database = database
@@ -79,14 +76,13 @@ class Handler {
 
   /**
    * Sets the results and keys of the items, and saves the followers among them.
-   * @param {PoolClient} tx
+   * @param {HandlerCaller} tx
    * @param {Link} link
    * @param {Handle} action
    * @param {Item[]} items
    */
   async #claim(tx, link, { messages: batch, seen }, items) {
-    /** @type {Claim[]} */
-    const claims = await this.#database.readRows(tx, 'inbox_claim_messages', [
+    const claims = await tx.readClaims('inbox_claim_messages', [
       ...this.#listLinkValues(link),
       batch.reduce((newest, { delivery }) => Math.max(newest, delivery), 0),
       batch.map(({ sequence }) => sequence),
@@ -99,23 +95,23 @@ class Handler {
     for (const [i, item] of items.entries()) {
       applyClaim(item, claims[i])
       if (item.result !== 'follower') continue
-      if (!await this.#database.call(tx, 'inbox_save_letter', this.#listLetterValues(link, batch[i], item.key, null))) item.result = 'repeat'
+      if (!await tx.call('inbox_save_letter', this.#listLetterValues(link, batch[i], item.key, null))) item.result = 'repeat'
     }
   }
 
   /**
-   * @param {PoolClient} client
+   * @param {HandlerCaller} tx
    * @param {Attempt} attempt
    */
-  async #callHandler(client, attempt) {
+  async #callHandler(tx, attempt) {
     const { inbox } = this.#settings
     const items = attempt.items.filter(({ result }) => result === 'handled')
     if (items.length === 0) return
     attempt.hasReachedHandler = true
     const events = items.map((item) => decodeEvent(inbox, item))
-    await guardTransaction(client, async (tx) => {
-      if (inbox.handleBatch) return inbox.handleBatch(tx, events)
-      for (const event of events) await inbox.handle?.(tx, event)
+    await tx.withHandlerTx(async (handlerTx) => {
+      if (inbox.handleBatch) return inbox.handleBatch(handlerTx, events)
+      for (const event of events) await inbox.handle?.(handlerTx, event)
     })
   }
 
@@ -146,7 +142,7 @@ class Handler {
     let result = 'failed'
     const mayPass = reason === 'failing' || reason === 'blocking'
     try {
-      result = await this.#database.runOwnTransaction((tx) => this.#database.call(tx, 'inbox_save_failure', values))
+      result = await this.#database.runOwnTransaction((tx) => tx.call('inbox_save_failure', values))
     } catch (err) {
       attempt.saveError = `; and ${mayPass ? "that failure can't be recorded" : "its dead letter can't be saved"}: ${describeError(err)}`
     }
@@ -174,7 +170,7 @@ class Handler {
     let failure = attempt.error
     if (isAttempted && attempt.hasFailed) {
       const values = [letter, Buffer.from(describeError(attempt.error)), classifyAttempt(attempt) === 'malformed', this.#settings.timeLimitMillis > 0]
-      failure = await this.#database.callAlone('inbox_reschedule', values).then(() => undefined, (/** @type {unknown} */ err) => err)
+      failure = await this.#database.call('inbox_reschedule', values).then(() => undefined, (/** @type {unknown} */ err) => err)
     }
     return () => {
       if (isAttempted) this.#reportRetry(letter, attempt)
@@ -193,11 +189,10 @@ class Handler {
     const items = []
     const attempt = await measureAttempt(items, (attempt) => this.#database.runHandlerTransaction(async (tx) => {
       /** @type {string | number | bigint | null} the application can choose how pg reads a bigint */
-      const id = await this.#database.call(tx, 'inbox_lock_retry', [...this.#listLinkValues(link), link.subjects])
+      const id = await tx.call('inbox_lock_retry', [...this.#listLinkValues(link), link.subjects])
       letter = id === null ? null : String(id)
       if (letter === null || letter === '0') return
-      /** @type {(Claim & { subject: Buffer, headers: Buffer, payload: Buffer })[]} */
-      const [saved] = await this.#database.readRows(tx, 'inbox_claim_letter', [letter])
+      const [saved] = await tx.readClaims('inbox_claim_letter', [letter])
       items.push({ event: newEvent(saved.subject.toString(), saved.headers), payload: saved.payload, key: null })
       applyClaim(items[0], saved)
       await this.#callHandler(tx, attempt)
@@ -218,7 +213,7 @@ class Handler {
     try {
       await this.#database.runOwnTransaction(async (tx) => {
         for (const message of messages) {
-          verdict = await this.#database.call(tx, 'inbox_offer', [...this.#listLinkValues(link), ...listMessageValues(message), message.payload])
+          verdict = await tx.call('inbox_offer', [...this.#listLinkValues(link), ...listMessageValues(message), message.payload])
           if (verdict !== 'dropped') return
           dropped++
         }

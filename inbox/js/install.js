@@ -1,6 +1,7 @@
 /** @import * as API from './types.js' */
-/** @import { Settings } from './settings.js' */
-const { useConnection } = require('./database.js')
+/** @import { Pool } from 'pg' */
+/** @import { Database } from './internal.js' */
+const { useConnection } = require('./connection.js')
 const { FatalError, hasCode } = require('./failure.js')
 const { installSQL } = require('./sql.js')
 
@@ -14,34 +15,56 @@ const undefinedType = '42704'
 const undefinedSchema = '3F000'
 const insufficientPrivilege = '42501'
 
+// Lets a transaction see what another process commits while this one waits for a lock.
+const readCommittedSQL = 'set transaction isolation level read committed'
+// An index of a large table takes a while, and an ORM can have a short limit of its own.
+const installTimeoutMillis = 24 * 60 * 60 * 1000
+
 /** @type {typeof API.install} */
 const install = async (db, schema = '') => {
   try {
-    // There is no timeout, since an index of a large table takes a while.
-    await useConnection(db, undefined, async (tx) => {
-      // Read committed lets this transaction see an installation that another process commits while this one waits for the lock.
-      await tx.query('begin isolation level read committed')
-      await tx.query("select set_config('inbox.schema', $1, true)", [schema])
-      await tx.query(installSQL)
-      await tx.query('commit')
-    })
+    await ('transact' in db ? installWithAdapter(db, schema) : installWithPool(db, schema))
   } catch (err) {
     throw hasCode(err, insufficientPrivilege) ? new Error("install the inbox once as the database's owner", { cause: err }) : err
   }
 }
 
 /**
- * Throws a FatalError if the inbox's SQL is missing or too old.
- * @template T
- * @param {Settings<T>} settings
+ * @param {Pool} db
+ * @param {string} schema
  */
-async function checkSQL(settings) {
-  const { db, schema } = settings.inbox
-  const sql = `select ${settings.qualify('inbox_version')}() as version`
-  const { rows } = await useConnection(db, settings.timeoutMillis, (connection) => connection.query(sql)).catch((/** @type {unknown} */ err) => {
-    throw isUninstalled(err) ? new FatalError(`the inbox's SQL is not installed: ${adviseInstall(schema)}`) : explain(err, schema)
+function installWithPool(db, schema) {
+  return useConnection(db, undefined, async (tx) => {
+    await tx.query(`begin; ${readCommittedSQL}`)
+    await tx.query("select set_config('inbox.schema', $1, true)", [schema])
+    await tx.query(installSQL)
+    await tx.query('commit')
   })
-  const version = Number(rows[0].version)
+}
+
+/**
+ * Passes the SQL as a parameter, since some ORMs rewrite the dollar signs of a statement.
+ * @template Tx
+ * @param {API.Adapter<Tx>} adapter
+ * @param {string} schema
+ */
+function installWithAdapter(adapter, schema) {
+  return adapter.transact(async (tx) => {
+    await adapter.query(readCommittedSQL, [], tx)
+    await adapter.query("select set_config('inbox.schema', $1, true), length(set_config('inbox.sql', $2, true))", [schema, installSQL], tx)
+    await adapter.query("do 'begin execute current_setting(''inbox.sql''); end'", [], tx)
+  }, installTimeoutMillis)
+}
+
+/**
+ * Throws a FatalError if the inbox's SQL is missing or too old.
+ * @param {Database} database
+ * @param {string | undefined} schema
+ */
+async function checkSQL(database, schema) {
+  const version = await database.call('inbox_version', []).then(Number, (/** @type {unknown} */ err) => {
+    throw isUninstalled(err) ? new FatalError(`the inbox's SQL is not installed, or too old: ${adviseInstall(schema)}`) : err
+  })
   if (version < sqlVersion) throw new FatalError(`the inbox's SQL has version ${version}, and this library needs ${sqlVersion}: ${adviseInstall(schema)}`)
 }
 
@@ -75,3 +98,4 @@ exports.checkSQL = checkSQL
 exports.explain = explain
 exports.install = install
 exports.isUninstalled = isUninstalled
+exports.readCommittedSQL = readCommittedSQL

@@ -46,6 +46,33 @@ export interface Claim {
   source: string
   event_id: string
   version: string
+  /** Only inbox_claim_letter returns these three. */
+  subject: Buffer
+  headers: Buffer
+  payload: Buffer
+}
+
+/** Calls the inbox's SQL functions in one transaction. */
+export interface Caller {
+  /** Returns the function's result. */
+  call<R>(name: string, values: unknown[]): Promise<R>
+}
+
+/** A transaction in which the user's handler can run. */
+export interface HandlerCaller extends Caller {
+  readClaims(name: string, values: unknown[]): Promise<Claim[]>
+  /** Calls use with the transaction as a handler gets it. */
+  withHandlerTx(use: (handlerTx: unknown) => Promise<void>): Promise<void>
+}
+
+/** A pool of pg, or an adapter. */
+export interface Database {
+  /** Calls one of the inbox's functions outside a transaction, and returns its result. */
+  call<R>(name: string, values: unknown[], timeoutMillis?: number): Promise<R>
+  /** Runs work that calls no handler. Each of its statements sees what others have committed. */
+  runOwnTransaction<R>(work: (tx: Caller) => Promise<R>, options?: { timeoutMillis?: number, shouldCommit?: (result: R) => boolean }): Promise<R>
+  /** Commits if work succeeds within the timeout. A commit inside work fails. */
+  runHandlerTransaction(work: (tx: HandlerCaller) => Promise<void>): Promise<void>
 }
 
 /** An event of an attempt. */

@@ -13,7 +13,7 @@ class Lanes {
   #hasWarned = false
 
   /**
-   * @param {Inbox<T>} inbox
+   * @param {Inbox<T, unknown>} inbox
    * @param {Log} log
    */
   constructor(inbox, log) {
@@ -50,7 +50,7 @@ class Lanes {
 /**
  * Returns the result of the option key, or undefined without that option.
  * @template T
- * @param {Inbox<T>} inbox
+ * @param {Inbox<T, unknown>} inbox
  * @param {{ event: Outcome['event'], payload: Buffer }} item
  */
 function readKey(inbox, item) {

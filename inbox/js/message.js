@@ -77,7 +77,7 @@ function findRowID({ id, version, header }) {
 /**
  * Decodes an event's payload. It throws Malformed if that fails.
  * @template T
- * @param {Inbox<T>} inbox
+ * @param {Pick<Inbox<T>, 'decode'>} inbox
  * @param {{ event: Outcome['event'], payload: Buffer }} item
  * @returns {Event<T>}
  */

@@ -1,6 +1,7 @@
 /** @import { NatsConnection } from '@nats-io/transport-node' */
+/** @import { Pool } from 'pg' */
 /** @import { Action, Check } from './core/types.js' */
-/** @import { Info, Link, Ready, Report } from './internal.js' */
+/** @import { Database, Info, Link, Ready, Report } from './internal.js' */
 /** @import { Settings } from './settings.js' */
 const { randomUUID } = require('node:crypto')
 const { nanosPerMilli, NatsError, noLeader, StreamAPI, toState } = require('./api.js')
@@ -11,8 +12,9 @@ const { Handler } = require('./handle.js')
 const { isUninstalled } = require('./install.js')
 const { Lanes } = require('./lanes.js')
 const { Log } = require('./log.js')
+const { PoolDatabase } = require('./pool.js')
+const { AdapterDatabase } = require('./adapter.js')
 const { Puller } = require('./pull.js')
-const { Database } = require('./transaction.js')
 
 // Limits the waits for NATS and for Postgres at a stop. They only help another process to take over sooner.
 const leaveTimeoutMillis = 1_000
@@ -65,7 +67,9 @@ class Process {
     this.settings = settings
     this.log = new Log(settings.inbox.logger ?? console, settings.inbox.name)
     this.api = new StreamAPI(nc, settings.apiPrefix, settings.inbox.stream, settings.durable)
-    this.database = new Database(settings)
+    const { adapter, db } = settings.inbox
+    /** @type {Database} */
+    this.database = adapter ? new AdapterDatabase(settings, adapter) : new PoolDatabase(settings, /** @type {Pool} */ (db))
     this.core = new Core(settings)
     this.#handler = new Handler({ settings, database: this.database, log: this.log, core: this.core })
     const lanes = settings.concurrency > 1 ? new Lanes(settings.inbox, this.log) : undefined
@@ -188,7 +192,7 @@ class Process {
     } catch (err) {
       if (this.#nc.isClosed()) throw await this.#nc.closed() ?? err // for example, after NATS has refused the credentials
       if (err instanceof NatsError && this.#link.durableID) {
-        await this.database.callAlone('inbox_announce', [this.#link.durableID, this.id, this.settings.subjects]).catch(() => {}) // the next check tries again
+        await this.database.call('inbox_announce', [this.#link.durableID, this.id, this.settings.subjects]).catch(() => {}) // the next check tries again
       }
       return () => this.#reportFailedCheck(err)
     }
@@ -257,7 +261,7 @@ class Process {
   async #lease(durationMillis) {
     try {
       /** @type {boolean} */
-      const hasLease = await this.database.callAlone('inbox_lease', [this.#link.leaseKey, this.id, durationMillis])
+      const hasLease = await this.database.call('inbox_lease', [this.#link.leaseKey, this.id, durationMillis])
       return () => this.core.lease.answered(hasLease)
     } catch (err) {
       return () => {
@@ -273,8 +277,8 @@ class Process {
     if (!durableID) return
     await this.api.flush(leaveTimeoutMillis) // the last acks are still in the connection's buffer
     await Promise.allSettled([
-      this.database.callAlone('inbox_lease', [leaseKey, this.id, 0], leaveTimeoutMillis),
-      this.database.callAlone('inbox_announce', [durableID, this.id, []], leaveTimeoutMillis),
+      this.database.call('inbox_lease', [leaseKey, this.id, 0], leaveTimeoutMillis),
+      this.database.call('inbox_announce', [durableID, this.id, []], leaveTimeoutMillis),
     ])
   }
 }

@@ -6,7 +6,7 @@
 /** @import { Lanes } from './lanes.js' */
 /** @import { Log } from './log.js' */
 const { toState } = require('./api.js')
-const { limitTime } = require('./database.js')
+const { limitTime } = require('./connection.js')
 const { describeError } = require('./failure.js')
 const { toMessage } = require('./message.js')
 

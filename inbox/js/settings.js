@@ -13,7 +13,7 @@ const natsFilter = /^([^\s.]+\.)*[^\s.]+$/
  * @template T
  */
 class Settings {
-  /** @param {Inbox<T>} inbox */
+  /** @param {Inbox<T, unknown>} inbox */
   constructor(inbox) {
     this.inbox = inbox
     this.timeoutMillis = Math.ceil(inbox.timeoutMillis || defaultTimeoutMillis)
@@ -29,7 +29,11 @@ class Settings {
     // Begins each subject of JetStream's API.
     this.apiPrefix = inbox.domain ? `$JS.${inbox.domain}.API.` : (inbox.apiPrefix || '$JS.API').replace(/\.?$/, '.')
 
-    if (!inbox.db) throw new TypeError('set db')
+    if (!inbox.db === !inbox.adapter) throw new TypeError('set either db or adapter')
+    if (inbox.db && 'transact' in inbox.db) throw new TypeError('db is an adapter: pass it as the option adapter')
+    if (inbox.adapter && (typeof inbox.adapter.transact !== 'function' || typeof inbox.adapter.query !== 'function')) {
+      throw new TypeError('set adapter to an object with the functions transact and query')
+    }
     if (!inbox.handle === !inbox.handleBatch) throw new TypeError('set either handle or handleBatch')
     if (inbox.subject && inbox.subjects?.length) throw new TypeError('set either subject or subjects')
     if (inbox.key && typeof inbox.key !== 'function') throw new TypeError('set key to a function that takes an event, and returns a string')
@@ -59,7 +63,7 @@ class Settings {
     if (!Number.isInteger(window) || window < concurrency) {
       throw new RangeError(`window is ${JSON.stringify(window)}: set a whole number of at least the concurrency of ${concurrency}`)
     }
-    const { max } = this.inbox.db.options
+    const max = this.inbox.db?.options.max ?? Infinity // the size of an ORM's pool is unknown
     if (max < concurrency + ownConnections) {
       throw new RangeError(`the pool has ${max} connections, and a concurrency of ${concurrency} needs ${concurrency + ownConnections}: raise its option max`)
     }

@@ -54,10 +54,24 @@ export interface Logger {
 }
 
 /**
- * A durable consumer of JetStream with an inbox. It needs one of handle and handleBatch.
+ * Lets an ORM run the inbox's transactions. Tx is the type that its handlers write through.
+ * docs/orms.md has the adapters for Prisma, TypeORM and Sequelize.
+ */
+export interface Adapter<Tx> {
+  /** Calls work in a new transaction, and commits if it resolves. If the ORM limits a transaction's time, set that to timeoutMillis. */
+  transact(work: (tx: Tx) => Promise<void>, timeoutMillis: number): Promise<unknown>
+  /**
+   * Runs a statement with the parameters $1, $2 and so on, and returns its rows as an array of objects.
+   * Without tx, the statement runs outside any transaction, on the primary server.
+   */
+  query(sql: string, values: string[], tx?: Tx): Promise<unknown>
+}
+
+/**
+ * A durable consumer of JetStream with an inbox. It needs one of db and adapter, and one of handle and handleBatch.
  * Several processes can run the same consumer. One of them handles the events, and another takes over if it stops.
  */
-export interface Inbox<T> {
+export interface Inbox<T, Tx = PoolClient> {
   /**
    * Identifies the consumer in the inbox. Under a new name, all events count as new. If a stream is partitioned, give the consumers of
    * all partitions the same name, and each its own durable.
@@ -93,13 +107,18 @@ export interface Inbox<T> {
   /** Takes the place of domain, if JetStream's API is imported from another account under this prefix. */
   apiPrefix?: string
   /** The database of the effects. It needs the inbox's SQL: see install. */
-  db: Pool
+  db?: Pool
+  /**
+   * Takes the place of db, for a handler that uses an ORM. Write only through its tx: a write on another connection, or after a
+   * statement "rollback", commits by itself at every attempt.
+   */
+  adapter?: Adapter<Tx>
   /**
    * Does the work for an event, in the transaction that records it. If it commits or rolls back, as an ORM's transaction()
-   * does, the attempt fails; savepoints are allowed. Every query on tx fails after a rollback, and after the attempt.
+   * does, the attempt fails; savepoints are allowed. With db, every query on tx fails after a rollback, and after the attempt.
    * At the timeout, the next attempt begins even if this call still runs.
    */
-  handle?: (tx: PoolClient, event: Event<T>) => Promise<void>
+  handle?: (tx: Tx, event: Event<T>) => Promise<void>
   /**
    * Limits each transaction. Postgres enforces it, too, so a frozen process frees its locks. If a process dies during a transaction,
    * all events wait about this long. Defaults to 10,000.
@@ -114,9 +133,9 @@ export interface Inbox<T> {
    */
   batch?: number
   /** Takes the place of handle, and gets all new events of a transaction, in order: at least one, and at most batch. */
-  handleBatch?: (tx: PoolClient, events: Event<T>[]) => Promise<void>
+  handleBatch?: (tx: Tx, events: Event<T>[]) => Promise<void>
   /**
-   * The most transactions at a time. Above 1, only events with the same key stay in order. db must allow two more connections than that.
+   * The most transactions at a time. Above 1, only events with the same key stay in order. The pool must allow two more connections than that.
    * Defaults to 1, which keeps all events in order.
    *
    * Don't raise it while a library of 1.2.0 runs on the same durable consumer: that one could handle events out of order.
@@ -156,7 +175,7 @@ export interface Inbox<T> {
  * changed that consumer's limits, the inbox's SQL is missing or too old, or the connection to NATS is closed. Fix the cause, and then
  * restart the service.
  */
-export function consume<T>(nc: NatsConnection, inbox: Inbox<T>, signal: AbortSignal): Promise<void>
+export function consume<T, Tx = PoolClient>(nc: NatsConnection, inbox: Inbox<T, Tx>, signal: AbortSignal): Promise<void>
 
 /**
  * Creates or upgrades the inbox's tables and functions, by running the SQL of this package's file inbox.sql. Existing tables keep their rows.
@@ -168,4 +187,26 @@ export function consume<T>(nc: NatsConnection, inbox: Inbox<T>, signal: AbortSig
  * It is safe to call at each start, also from several processes at once. If this version or a newer one is installed, it changes
  * nothing, and works with the consumer's own role.
  */
-export function install(db: Pool, schema?: string): Promise<void>
+export function install<Tx>(db: Pool | Adapter<Tx>, schema?: string): Promise<void>
+
+/** An outbox's row, as the application inserts it. */
+export interface Row<T> {
+  /** Defaults to a random one. */
+  id?: string
+  aggregateType: string
+  aggregateId?: string
+  eventType: string
+  /** It passes through JSON, as in a real event. */
+  payload: T
+  /** For example traceparent. */
+  headers?: Record<string, string>
+}
+
+/**
+ * Calls a handler with the event of a row, without NATS and without the inbox's tables. tx can be a transaction of any driver or ORM.
+ * It is neither committed nor rolled back, so the test can read the effects, and then discard them.
+ */
+export function testHandler<T, Tx>(tx: Tx, handle: (tx: Tx, event: Event<T>) => Promise<void>, row: Row<T>): Promise<void>
+
+/** Returns the event that a row becomes with the relay's defaults. It suits a handler for a whole batch. */
+export function buildEvent<T>(row: Row<T>): Event<T>

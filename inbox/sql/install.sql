@@ -102,6 +102,12 @@ begin
 
     -- include prune.sql
 
+    -- include adapters.sql
+
+    -- include client_check.sql
+
+    -- include client_attempt.sql
+
     execute 'create or replace function inbox_version() returns int language sql stable as ' || quote_literal('select ' || this_version);
 end definitions;
 

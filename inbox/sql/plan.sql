@@ -112,11 +112,33 @@ begin
         then '. The stream no longer has all those messages, so also ' || inbox_advise_replay(place.stored_at) else '' end);
 end $$;
 
+-- Says when a new durable consumer's history begins, if its stream has lost messages that it would have read. Otherwise it returns null.
+create or replace function inbox_describe_history(request jsonb) returns text language plpgsql stable set search_path from current as $$
+declare
+    state constant jsonb := request #> '{stream_info, state}';
+    start constant jsonb := inbox_start(request -> 'info');
+    first_sequence constant bigint := state -> 'first_seq';
+    begins_at constant timestamptz := case when (state -> 'messages')::bigint > 0 then (state ->> 'first_ts')::timestamptz else now() end;
+    remedy constant text := '. If this consumer needs every event, see docs/consumer-recipes.md#a-consumer-that-needs-the-whole-history';
+begin
+    -- A work queue removes the messages that other consumers have handled, and keeps those of a new one.
+    if request #>> '{stream_info, config, retention}' = 'workqueue' then
+        return null;
+    elsif first_sequence > coalesce((start -> 'opt_start_seq')::bigint, 1) and begins_at > coalesce((start ->> 'opt_start_time')::timestamptz, '-infinity') then
+        return 'this new consumer''s history begins at ' || to_char(begins_at at time zone 'UTC', 'YYYY-MM-DD"T"HH24":"MI":"SS"Z"')
+            || ': the stream no longer has the messages before sequence ' || first_sequence || remedy;
+    elsif start ->> 'deliver_policy' = 'all' and (state -> 'num_deleted')::bigint > 0 then
+        return 'this new consumer''s history can have gaps: the stream has removed ' || (state ->> 'num_deleted') || ' of its messages' || remedy;
+    end if;
+    return null;
+end $$;
+
 -- Plans for a durable consumer that exists in NATS, and has no linked row.
 create or replace function inbox_plan_link(request jsonb) returns jsonb language plpgsql set search_path from current as $$
 declare
     nats_id constant text := request #>> '{info, config, metadata, inbox.id}';
     planned constant inbox_durables := inbox_find_planned(request);
+    is_new constant boolean := (inbox_find_previous(request)).id is null and (request #> '{info, delivered, consumer_seq}')::bigint = 0;
     reason text;
 begin
     if planned.replaces = coalesce(nats_id, request #>> '{info, created}') then
@@ -132,8 +154,11 @@ begin
         perform inbox_add_planned(request);
         return inbox_step('again');
     elsif nats_id is null or nats_id = planned.id::text or planned.decision = 'continue' then
+        if is_new and request -> 'stream_info' is null then
+            return inbox_step('read_stream');
+        end if;
         perform inbox_link(planned, request);
-        return inbox_step('again');
+        return inbox_step('again') || jsonb_strip_nulls(jsonb_build_object('notice', case when is_new then inbox_describe_history(request) end));
     elsif planned.decision = 'read again' then
         return inbox_plan_rereading(null, request);
     end if;

@@ -169,8 +169,14 @@ if to_regclass('inbox_pruning') is null then
 end if;
 
 if to_regclass('inbox_failures') is null then
-    -- Since when each message's handler has been failing. Only consumers with a time limit write it.
-    create table inbox_failures (durable uuid, sequence bigint, since timestamptz not null default now(), primary key (durable, sequence));
+    -- The messages whose handlers are failing. Libraries with a time limit use the column since, and clients without a library the column rejections.
+    create table inbox_failures (
+        durable    uuid,
+        sequence   bigint,
+        since      timestamptz not null default now(),
+        rejections int not null default 0,
+        primary key (durable, sequence)
+    );
     execute 'grant select, insert, delete on inbox_failures to ' || consumer_roles;
 end if;
 
