@@ -1,5 +1,6 @@
 // Recorder runs the inbox for tests and benchmarks. It inserts each event's payload into the table effects, and ignores a unique
-// violation, as a careless handler might. It installs nothing. recorder.ts does the same in TypeScript.
+// violation, as a careless handler might. recorder.ts does the same in TypeScript.
+// With ORM, it uses an adapter: see orms.go. Only then, and with INSTALL, does it install the SQL.
 //
 // STREAM, SUBJECTS, DOMAIN, SCHEMA, TIMEOUT_MILLIS, BATCH, CONCURRENCY, WINDOW and GIVE_UP_MILLIS are optional.
 // With WHOLE_BATCH, it inserts a batch with one statement. With
@@ -33,11 +34,6 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	pool, err := pgxpool.ParseConfig(os.Getenv("DATABASE_URL"))
-	must(err)
-	pool.MaxConns += int32(readNumber("CONCURRENCY"))
-	db, err := pgxpool.NewWithConfig(ctx, pool)
-	must(err)
 	nc, err := nats.Connect(os.Getenv("NATS_URL"), nats.MaxReconnects(-1), nats.ReconnectWait(100*time.Millisecond))
 	must(err)
 	js, err := jetstream.New(nc)
@@ -45,12 +41,17 @@ func main() {
 		js, err = jetstream.NewWithDomain(nc, domain)
 	}
 	must(err)
-	consumer := inbox.Consumer{Name: "recorder", Stream: cmp.Or(os.Getenv("STREAM"), "EVENTS"), Subject: "events.order.placed", DB: db,
+	consumer := inbox.Consumer{Name: "recorder", Stream: cmp.Or(os.Getenv("STREAM"), "EVENTS"), Subject: "events.order.placed",
 		Schema: os.Getenv("SCHEMA"), Batch: readNumber("BATCH"), Timeout: time.Duration(readNumber("TIMEOUT_MILLIS")) * time.Millisecond,
 		Concurrency: readNumber("CONCURRENCY"), Window: readNumber("WINDOW"), GiveUpAfter: time.Duration(readNumber("GIVE_UP_MILLIS")) * time.Millisecond}
-	if os.Getenv("WHOLE_BATCH") != "" {
+	switch {
+	case os.Getenv("ORM") != "":
+		consumer.Handler = newORMHandler(ctx, os.Getenv("ORM"))
+	case os.Getenv("WHOLE_BATCH") != "":
+		consumer.DB = openPool(ctx)
 		consumer.DoBatch = insertEffects
-	} else {
+	default:
+		consumer.DB = openPool(ctx)
 		consumer.Do = insertEffect
 	}
 	if os.Getenv("ALL_SUBJECTS") != "" || os.Getenv("SUBJECTS") != "" {
@@ -69,7 +70,23 @@ func main() {
 	must(consumer.Run(ctx, js))
 }
 
+func openPool(ctx context.Context) *pgxpool.Pool {
+	config, err := pgxpool.ParseConfig(os.Getenv("DATABASE_URL"))
+	must(err)
+	config.MaxConns += int32(readNumber("CONCURRENCY"))
+	db, err := pgxpool.NewWithConfig(ctx, config)
+	must(err)
+	return db
+}
+
+func echo(e inbox.Event) {
+	if e.Type == "echo" {
+		log.Printf("echo %x %x %x", e.Subject, e.Header["Odd"], []byte(e.Data))
+	}
+}
+
 func insertEffect(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
+	echo(e)
 	switch e.Type {
 	case "malformed":
 		return fmt.Errorf("check the type: %w", inbox.ErrMalformed)
@@ -91,8 +108,6 @@ func insertEffect(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
 		var batch pgx.Batch
 		batch.Queue(`insert into small values ($1)`, 1<<40)
 		return tx.SendBatch(ctx, &batch).Close()
-	case "echo":
-		log.Printf("echo %x %x %x", e.Subject, e.Header["Odd"], []byte(e.Data))
 	}
 	_, err := tx.Exec(ctx, `insert into effects (payload) values ($1)`, e.Data)
 	if pgErr, ok := errors.AsType[*pgconn.PgError](err); ok && pgErr.Code == "23505" {
