@@ -39,6 +39,8 @@ var frameworkCases = map[string]frameworkCase{
 	"SQLAlchemy, public":   {section: "SQLAlchemy", publicFilter: "migrations/filters.py"},
 	"GORM":                 {},
 	"sqlc":                 {},
+	"Spring, Flyway":       {section: "Spring Boot", variable: "MIGRATIONS=flyway"},
+	"Spring, Liquibase":    {section: "Spring Boot", variable: "MIGRATIONS=liquibase"},
 }
 
 // inPublic adapts the page's code to an outbox in the schema public.
@@ -74,6 +76,8 @@ func TestFrameworks(t *testing.T) {
 			testenv.Program(t, "rails")
 		case "Doctrine":
 			testenv.Program(t, "php")
+		case "Spring Boot":
+			testenv.Program(t, "mvn")
 		case "sqlc":
 			programs = append(programs, testenv.SQLCCommand(t))
 		case "Prisma", "Drizzle", "TypeORM", "Sequelize":

@@ -116,7 +116,7 @@ func checkSetAside(l *inboxLab) {
 	}
 	l.exec(`select inbox_set_aside('recorder', 'b1', '/bank'), inbox_set_aside('recorder', 'c1')`)
 	l.exec(`update inbox_marks set marked_at = marked_at - interval '61 minutes' where event_id = 'c1'`)
-	p.WaitLog("outcome failed a1")
+	l.awaitFailures(p, 1)
 	l.exec(`select inbox_set_aside('recorder', 'a1')`)
 	l.sendOfAggregates("c1")
 	l.requireHandled("b1 c1")

@@ -207,6 +207,11 @@ func runFaultTrial(t *testing.T, programs inboxPrograms, variant trialVariant) {
 	if variant.concurrency == 1 {
 		delete(faults, "failing key")
 	}
+	if programs.isSQLOnly {
+		delete(faults, "rollback, and a rolling deploy") // the last release has no such program
+	} else {
+		f.released = programs.buildReleasedRecorder(t)
+	}
 	names := slices.Repeat(slices.Sorted(maps.Keys(faults)), testenv.Number(t, "INBOX_ROUNDS", 1))
 	f.random.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
 
@@ -254,7 +259,7 @@ func (f *faultTrial) deploy(program []string) {
 }
 
 func setupFaultTrial(t *testing.T, programs inboxPrograms, variant trialVariant) *faultTrial {
-	f := &faultTrial{trialVariant: variant, released: programs.buildReleasedRecorder(t)}
+	f := &faultTrial{trialVariant: variant}
 	f.random = rand.New(rand.NewPCG(testenv.Number[uint64](t, "INBOX_SEED", 1), 0))
 	f.postgres = testenv.OwnPostgres(t, map[string]string{"synchronous_commit": "off", "wal_writer_delay": "10s"})
 	f.inboxLab = newInboxLab(setupOn(t, f.postgres.URL("postgres")), programs, variant.batch)

@@ -45,7 +45,10 @@ func checkDeadLetterHoldsItsKey(l *inboxLab) {
 	const others = "a1 b1 other-type other-source also-keyless"
 	l.requireHandled(others)
 	l.requireLetters("a2 (a3) (a4) (a5) keyless")
-	p.WaitLog("outcome follower a3")
+	p.WaitLog("a dead letter holds later events")
+	if !l.isSQLOnly {
+		p.WaitLog("outcome follower a3")
+	}
 
 	// A follower doesn't pass, even if it is asked to.
 	l.exec(`update dead_letters set retry = true where event_id = 'a3'`)

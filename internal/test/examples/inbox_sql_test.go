@@ -252,19 +252,21 @@ func TestInboxSQLKeepsTheRolesOfAnExistingInbox(t *testing.T) {
 	l.require(1, `select inbox_lease('EVENTS/email', 'process', 1000)::int`)
 }
 
+// This program follows the steps that the manual of 1.2.0 has for any other language.
 func TestConsumerWithOnlyTheInboxSQL(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	s := setupWithoutOutbox(t)
 	s.createStream(jetstream.LimitsPolicy)
 	s.installInbox()
-	program := s.node("node", "sql-only")
+	dist := compileTypeScript(t, filepath.Join(testenv.ReleaseSource(t, "0f45e2fc"), "examples"), "node")
+	program := []string{testenv.Program(t, "node"), filepath.Join(dist, "sql-only.js")}
 	for _, id := range []string{"1", "2", "1", "", "3"} {
 		s.send(nats.Header{"ce-id": {id}}, id)
 	}
 	s.send(nats.Header{"ce-id": {"malformed"}}, "{")
 	s.send(nats.Header{"Nats-Msg-Id": {"2:fix"}, "Outbox-Replay": {"fix"}}, "2")
-	replicas := []*testenv.Process{s.startProgram([]string{program.Path, program.Args[1]}, nil), s.startProgram([]string{program.Path, program.Args[1]}, nil)}
+	replicas := []*testenv.Process{s.startProgram(program, nil), s.startProgram(program, nil)}
 	testenv.Eventually(t, "a failed attempt", func() bool { return strings.Contains(replicas[0].Logs()+replicas[1].Logs(), "not handled yet") })
 	s.exec(`create table archive (payload jsonb, number bigserial)`)
 	s.awaitIdle("archive")

@@ -77,6 +77,7 @@ var singleInboxCases = map[string]func(*inboxLab){
 	"restore above the floor":     checkRestoreAboveTheFloor,
 	"health in metadata":          checkHealthInMetadata,
 	"JetStream domain":            checkDomain,
+	"lost beginning":              checkLostBeginning,
 }
 
 func TestInboxInGo(t *testing.T) {
@@ -145,6 +146,10 @@ type inboxPrograms struct {
 	buildReleasedEmail func(testing.TB) []string
 	// buildReleasedRecorder returns the recorder with the library of the last release.
 	buildReleasedRecorder func(testing.TB) []string
+	// isSQLOnly is true for a recorder without a library. It has no batches, reports no outcomes, and installs nothing.
+	isSQLOnly bool
+	// stopCode is the exit code after SIGTERM.
+	stopCode int
 }
 
 var lastRelease = testenv.Releases[len(testenv.Releases)-1].Commit
@@ -165,7 +170,7 @@ func buildInboxInGo(t *testing.T) inboxPrograms {
 
 func buildInboxInTypeScript(t *testing.T) inboxPrograms {
 	node := testenv.Program(t, "node")
-	dist := compileTypeScript(t, folder, "node", "testdata/recorder/recorder.ts")
+	dist := compileTypeScript(t, folder, "node", "testdata/recorder/recorder.ts", "testdata/recorder/record.ts")
 	return inboxPrograms{email: []string{node, filepath.Join(dist, "email.js")}, recorder: []string{node, filepath.Join(dist, "recorder.js")},
 		buildReleasedEmail: func(tb testing.TB) []string {
 			return []string{node, filepath.Join(compileTypeScript(tb, filepath.Join(testenv.ReleaseSource(tb, lastCopiedInbox), "examples"), "node"), "email.js")}
@@ -291,7 +296,7 @@ func (s *shop) requireHandled(want string) {
 
 func (l *inboxLab) stop(p *testenv.Process) {
 	l.Helper()
-	if code := p.Terminate(); code != 0 {
+	if code := p.Terminate(); code != l.stopCode {
 		l.Errorf("exit code %d", code)
 	}
 }

@@ -73,7 +73,7 @@ func copyInboxPackage(tb testing.TB, from, to string) {
 }
 
 // inboxDependency is the line of a package.json that names the inbox of the checkout, which must not go into the cache.
-var inboxDependency = regexp.MustCompile(`(?m)^ *"outbox-relay-inbox": .*\n`)
+var inboxDependency = regexp.MustCompile(`(?m)^ *"outbox-relay-inbox": "file:(.*)".*\n`)
 
 // nodeModules returns a folder with the dependencies of a project, fetched by npm once.
 func nodeModules(t testing.TB, project string) string {
@@ -83,7 +83,7 @@ func nodeModules(t testing.TB, project string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	usesInbox := inboxDependency.Match(manifest)
+	dependency := inboxDependency.FindSubmatch(manifest)
 	manifest = inboxDependency.ReplaceAll(manifest, nil)
 	name := fmt.Sprintf("node-example-%x", sha256.Sum256(manifest))[:32]
 	modules, err := cache.Folder(t.Context(), name, func(work, _ string) (string, error) {
@@ -97,8 +97,8 @@ func nodeModules(t testing.TB, project string) string {
 	if err := os.CopyFS(filepath.Join(dir, "node_modules"), os.DirFS(modules)); err != nil {
 		t.Fatal(err)
 	}
-	if usesInbox {
-		copyInboxPackage(t, filepath.Join(project, "..", "..", "inbox"), filepath.Join(dir, "node_modules", "outbox-relay-inbox"))
+	if dependency != nil {
+		copyInboxPackage(t, filepath.Join(project, string(dependency[1])), filepath.Join(dir, "node_modules", "outbox-relay-inbox"))
 	}
 	return filepath.Join(dir, "node_modules")
 }

@@ -2,12 +2,10 @@ package examples
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"testing"
 
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/internal/test/testenv/cache"
 )
 
 // findExampleFiles returns the files with a matching name in all examples. It fails if there is none.
@@ -40,19 +38,19 @@ func TestTypesOfInboxInTypeScript(t *testing.T) {
 	checkTypes(t, dir, nodeModules(t, inboxFolder))
 }
 
-func TestTypesOfExamplesInPython(t *testing.T) {
+func TestTypesAndLintOfExamplesInPython(t *testing.T) {
 	testenv.CI(t)
 	t.Parallel()
-	prefix, err := cache.CondaPackages(t.Context(), t.Logf, "python=3.13", "sqlalchemy=2", "mypy=1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	cacheFolder := t.TempDir()
-	// Files of different examples can have the same name, which mypy refuses in one call.
-	for _, file := range findExampleFiles(t, "*.py") {
-		check := exec.CommandContext(t.Context(), filepath.Join(prefix, "bin", "python"), "-m", "mypy", "--strict", "--cache-dir", cacheFolder, file)
-		if out, err := check.CombinedOutput(); err != nil {
-			t.Errorf("mypy: %v\n%s", err, out)
-		}
-	}
+	packages := installPythonPackages(t)
+	(&shop{TB: t}).runShell(filepath.Join(folder, "python"), `ruff check --no-cache --config pyproject.toml . ../testdata/recorder
+		python -m mypy --cache-dir /dev/null . ../sqlalchemy`,
+		"PYTHONPATH="+packages, "PATH="+findPython(t)+":"+filepath.Join(packages, "bin")+":"+os.Getenv("PATH"))
+}
+
+// The compiler has all its warnings turned on, as errors.
+func TestTypesAndLintOfExamplesInJava(t *testing.T) {
+	testenv.CI(t)
+	t.Parallel()
+	(&shop{TB: t}).runShell(copySpringExample(t), `cp "$EXAMPLES/testdata/recorder/Recorder.java" src/main/java/shop
+		mvn --batch-mode --quiet compile`, "EXAMPLES="+findExamples(t))
 }

@@ -39,6 +39,7 @@ var comparisons = []comparison{
 	{"builds with inserts at steady rates", buildSteadyColumns, buildComparison{"inserts", measureBuildAtSteadyRates}.addRound},
 	{"inbox", inboxColumns, (*servers).compareInboxes},
 	{"concurrency of consumers", concurrencyColumns, (*servers).compareConcurrency},
+	{"adapters of consumers", adapterColumns, (*servers).compareAdapters},
 	{"memory of consumers", inboxMemoryColumns, (*servers).compareInboxMemory},
 	{"consumers from commit to effect", endToEndColumns, (*servers).compareEndToEnd},
 	{"bulk update", bulkUpdateColumns, (*servers).compareBulkUpdates},

@@ -84,17 +84,22 @@ func (s *servers) measureConcurrency(ctx context.Context, p plan, c concurrencyC
 		if err != nil {
 			return err
 		}
-		err = run.withRecorder(func(int) error {
-			return errors.Join(run.awaitEffects(ctx, 1, time.Minute), run.awaitEffects(ctx, c.events, 2*p.pace))
-		})
-		if err != nil {
-			return err
-		}
-		rate, err = postgres.Value[float64](ctx, run.db.SQL, `select (count(*) - 1) / extract(epoch from max(at) - min(at))::float8
-			from effects where at > (select min(at) + (max(at) - min(at)) / 2 from effects)`)
+		rate, err = run.measureSteadyRate(ctx, c.events, 2*p.pace)
 		return err
 	})
 	return rate, err
+}
+
+// measureSteadyRate runs the recorder for so many events, or until the limit. It returns the rate in the second half of that time.
+func (r *inboxRun) measureSteadyRate(ctx context.Context, events int, limit time.Duration) (float64, error) {
+	err := r.withRecorder(func(int) error {
+		return errors.Join(r.awaitEffects(ctx, 1, time.Minute), r.awaitEffects(ctx, events, limit))
+	})
+	if err != nil {
+		return 0, err
+	}
+	return postgres.Value[float64](ctx, r.db.SQL, `select (count(*) - 1) / extract(epoch from max(at) - min(at))::float8
+		from effects where at > (select min(at) + (max(at) - min(at)) / 2 from effects)`)
 }
 
 // publishBacklog has the relay publish so many events. keySQL and textSQL are expressions of the number i.

@@ -72,7 +72,7 @@ func buildRecordersOfSource(ctx context.Context, source string) ([]recorder, err
 		return []recorder{inGo}, err
 	}
 	project := filepath.Join(source, "examples", "node")
-	err = runScript(ctx, project, `cp ../testdata/recorder/recorder.ts .; npm install --no-audit --no-fund --ignore-scripts; npx tsc`)
+	err = runScript(ctx, project, `cp ../testdata/recorder/*.ts .; npm install --no-audit --no-fund --ignore-scripts; npx tsc`)
 	return []recorder{inGo, {[]string{node, filepath.Join(project, "dist", "recorder.js")}, string(tables)}}, err
 }
 

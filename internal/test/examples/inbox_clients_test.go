@@ -1,0 +1,79 @@
+package examples
+
+// This file tests what the SQL decides for a client without a library.
+
+import (
+	"crypto/rand"
+	"strings"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/test/testenv"
+)
+
+func checkOtherSubjects(l *inboxLab) {
+	const both = "SUBJECTS=events.order.placed events.user.created"
+	// A typo at the first start loses nothing.
+	l.sendPlaced("1")
+	l.stop(l.startRecorder("SUBJECTS=events.order.plcaed"))
+	if p := l.launchRecorder(); p.Wait(patience) == 0 || !strings.Contains(p.Logs(), "has the subjects events.order.plcaed, and this process has events.order.placed") {
+		l.Fatal("the process doesn't end with the remedy")
+	}
+	old := l.startRecorder("OLD_SUBJECTS=events.order.plcaed")
+	l.requireHandled("1")
+
+	// The old process goes on until it is stopped.
+	next := l.launchRecorder(both, "OLD_SUBJECTS=events.order.placed")
+	next.WaitLog("waiting to change the subjects")
+	l.sendPlaced("2")
+	l.requireHandled("1 2")
+	l.stop(old)
+	next.WaitLog("consuming")
+	l.sendEvent("events.user.created", "3")
+	l.requireHandled("1 2 3")
+
+	// Somebody changes the filters of the running consumer.
+	consumer, err := l.js.Consumer(l.Context(), "EVENTS", "recorder")
+	l.must(err)
+	config := consumer.CachedInfo().Config
+	config.FilterSubjects = []string{"events.order.*", "events.user.*"}
+	_, err = l.js.UpdateConsumer(l.Context(), "EVENTS", config)
+	l.must(err)
+	l.sendEvent("events.user.deleted", "not wanted")
+	if next.Wait(patience) == 0 {
+		l.Error("exit code 0 after the filters have changed")
+	}
+	l.requireHandled("1 2 3")
+}
+
+// An earlier program had a larger window. NATS would redeliver its messages in any order.
+func checkSeveralUnacknowledgedMessages(l *inboxLab) {
+	_, err := l.js.CreateConsumer(l.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "recorder", FilterSubject: "events.order.placed"})
+	l.must(err)
+	l.sendPlaced("1 2 3")
+	for range 2 {
+		testenv.Eventually(l, "a delivery", l.takeOneMessage)
+	}
+	p := l.launchRecorder()
+	p.WaitLog("several messages unacknowledged")
+	l.requireHandled("")
+	l.runPrintedStatement(p, "inbox_read_again")
+	l.requireHandled("1 2 3")
+}
+
+func checkIDsThatCannotBeSaved(l *inboxLab) {
+	var longID strings.Builder
+	for range 200 {
+		longID.WriteString(rand.Text())
+	}
+	for _, id := range []string{"", "\xff", longID.String()} {
+		l.sendEvent("events.order.placed", "odd", "ce-id", id)
+	}
+	l.sendEvent("events.order.placed", strings.Repeat("large", 190_000), "ce-id", "large")
+	l.startRecorder()
+	l.awaitIdle("recorder")
+	l.require(1, `select count(*) from effects where length(payload ->> 'name') = 950000`)
+	l.exec(`update dead_letters set retry = true, error = ''`)
+	l.awaitCount(3, `select count(*) from dead_letters where not retry and error <> ''`)
+	l.require(1, `select count(*) from effects`)
+}

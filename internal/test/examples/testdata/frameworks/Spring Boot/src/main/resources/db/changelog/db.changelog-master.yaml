@@ -1,0 +1,6 @@
+databaseChangeLog:
+  - changeSet:
+      id: orders
+      author: shop
+      changes:
+        - sql: create table orders (id int primary key)
