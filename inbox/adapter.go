@@ -89,7 +89,7 @@ func (a Adapter[Tx]) Install(ctx context.Context, schema string) error {
 }
 
 func (a Adapter[Tx]) exec(ctx context.Context, tx Tx, statement string, args ...any) error {
-	if _, err := a.Query(ctx, tx, statement, args...); !errors.Is(err, sql.ErrNoRows) {
+	if _, err := a.queryOrAbandon(ctx, tx, statement, args...); !errors.Is(err, sql.ErrNoRows) {
 		return err
 	}
 	return nil

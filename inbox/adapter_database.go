@@ -36,7 +36,7 @@ func (d adapterDatabase[Tx]) callAll(ctx context.Context, tx Tx, calls ...call) 
 	if err != nil {
 		return err
 	}
-	answer, err := d.handler.adapter.Query(ctx, tx, `select `+d.consumer.qualify("inbox_call")+`($1)`, string(argument))
+	answer, err := d.handler.adapter.queryOrAbandon(ctx, tx, `select `+d.consumer.qualify("inbox_call")+`($1)`, string(argument))
 	if err != nil {
 		return d.consumer.explain(err)
 	}
@@ -59,7 +59,7 @@ func (d adapterDatabase[Tx]) runTransaction(ctx context.Context, timeout time.Du
 	defer timer.Stop()
 	workErr := errors.New("the adapter's Transact hasn't called its work")
 	hasBegun := false
-	err := d.handler.adapter.Transact(ctx, func(tx Tx) error {
+	err := d.handler.adapter.transactOrAbandon(ctx, func(tx Tx) error {
 		hasBegun = true
 		workCtx, cancelWork := context.WithTimeout(ctx, timeout)
 		defer cancelWork()
