@@ -43,8 +43,8 @@ WITH_RUN_FOLDER = TEST_RUN_FOLDER=$$(mktemp -d) && export TEST_RUN_FOLDER && tra
 # The tests have fixed seeds, so that a failure comes from the change. The long runs explore.
 NEW_SEED := $(shell date +%s)000000
 
-.PHONY: test test-ci test-all test-e2e test-race test-rest test-containers test-kubernetes test-examples test-frameworks test-inbox test-ops \
-	test-page test-monitoring test-costs test-release test-upgrade test-versions test-oldest workload drills chaos chaos-nats \
+.PHONY: test test-ci test-all test-e2e test-race test-rest test-containers test-kubernetes test-examples test-frameworks test-inbox test-orms \
+	test-ops test-page test-monitoring test-costs test-release test-upgrade test-versions test-oldest workload drills chaos chaos-nats \
 	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants mutants-gate lint govulncheck \
 	bench bench-quick pauses build release release-check release-publish demo pictures docs
 
@@ -110,6 +110,10 @@ test-frameworks:
 ## test-inbox: the inbox's SQL and libraries
 test-inbox:
 	$(FULL) -run Inbox ./internal/test/examples
+
+## test-orms: the inbox in the transactions of each ORM, in all four languages
+test-orms:
+	$(FULL) -run '^TestORMs' ./internal/test/examples
 
 ## test-ops: the operator's commands, the probes and the status page
 test-ops:

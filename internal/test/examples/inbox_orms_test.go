@@ -74,7 +74,7 @@ func TestInboxAcknowledgesOnlyCommitsOfGORM(t *testing.T) {
 	checkNoAckWithoutEffect(newInboxLab(setupWithoutOutbox(t), withORM(programs, "gorm", programs.recorder...), 1))
 }
 
-func TestInboxWithORMsInGo(t *testing.T) {
+func TestORMsInGo(t *testing.T) {
 	testenv.Full(t)
 	programs := buildInboxInGo(t)
 	for name, orm := range map[string]string{"gorm": "gorm", "pgx": "pgx", "pq": "postgres"} {
@@ -84,7 +84,7 @@ func TestInboxWithORMsInGo(t *testing.T) {
 	}
 }
 
-func TestInboxWithORMsInTypeScript(t *testing.T) {
+func TestORMsInTypeScript(t *testing.T) {
 	testenv.Full(t)
 	programs := buildInboxInTypeScript(t)
 	recorder := filepath.Join(compileORMsProject(t), "recorder.js")
@@ -93,7 +93,7 @@ func TestInboxWithORMsInTypeScript(t *testing.T) {
 	}
 }
 
-func TestInboxWithORMsInPython(t *testing.T) {
+func TestORMsInPython(t *testing.T) {
 	testenv.Full(t)
 	for _, orm := range []string{"django", "sqlalchemy"} {
 		t.Run(orm, func(t *testing.T) { runORMCases(t, buildInboxInPython(t, orm)) })
@@ -103,7 +103,7 @@ func TestInboxWithORMsInPython(t *testing.T) {
 	})
 }
 
-func TestInboxWithORMsInSpring(t *testing.T) {
+func TestORMsInSpring(t *testing.T) {
 	testenv.Full(t)
 	programs := buildInboxInSpring(t)
 	runORMCases(t, programs)

@@ -8,7 +8,7 @@ var undoneFixes = []guardedFault{
 		endToEnd("TestRowsOfTwoPartitionsChangeDuringTheirMark"),
 	},
 	{
-		fault{"inbox: a handler can commit", "inbox/transaction.go",
+		fault{"inbox: a handler can commit", "inbox/pool.go",
 			"cursor with hold for", "cursor for"},
 		guard{"internal/test/examples", "TestInboxInGo"},
 	},

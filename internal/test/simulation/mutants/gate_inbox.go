@@ -30,4 +30,8 @@ var brokenInbox = []guardedFault{
 		fault{"inbox: a restore goes unnoticed", "inbox/inbox.sql", "if not inbox_lacks_effects(d, info) then", "if true then"},
 		guard{"internal/test/examples", "TestInboxInGo"},
 	},
+	{
+		fault{"inbox: an ORM's report of a commit is believed", "inbox/adapter_database.go", "if doubt != nil {", "if false {"},
+		guard{"internal/test/examples", "TestInboxAcknowledgesOnlyCommitsOfGORM"},
+	},
 }
