@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-var errTransactionEnded = errors.New("the handler must not end its transaction, or ignore the error of a query")
+var errTransactionEnded = errors.New("the handler must not end its transaction, or ignore the error of a query without rolling back to a savepoint")
 
 // runHandlerTransaction runs a handler's transaction, and reports the job if it is overdue.
 func (p *process) runHandlerTransaction(ctx context.Context, job uint64, first call, work func(context.Context, handlerCaller) error) error {

@@ -12,8 +12,11 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from nats.aio.client import Client
+from nats.errors import NoServersError
 
 log = logging.getLogger("inbox")
+_NOT_INSTALLED = ("3F000", "42883", "42P01")
+"""The SQLSTATEs for a missing schema, function and table."""
 type State = dict[str, Any]
 type Call = Callable[[str, str], str]
 """Runs "select function(argument)" in a transaction, and returns the result."""
@@ -87,9 +90,11 @@ class Consumer[Tx]:
         self._state: State = {"consumer": self.name, "stream": self.stream, "subjects": self.subjects, "old_subjects": self.old_subjects,
                               "timeout_millis": round(self.timeout * 1000)}
         try:
-            self._await(self._nc.connect(servers, **nats_options))
+            self._await(self._nc.connect(servers, max_reconnect_attempts=1, **nats_options))
             self._nc.options["max_reconnect_attempts"] = -1  # passed to connect, this would also hide a wrong URL
             self._consume(stop)
+        except NoServersError as error:
+            raise FatalError("can't connect to NATS: check the server and its URL") from error
         finally:
             self._await(self._nc.close())  # that sends the last ack
             self._loop.call_soon_threadsafe(self._loop.stop)
@@ -111,6 +116,8 @@ class Consumer[Tx]:
             except Exception as error:
                 if isinstance(error, FatalError) or self._nc.is_closed:
                     raise
+                if _find_sqlstate(error) in _NOT_INSTALLED:
+                    raise FatalError("the inbox's SQL is missing or old: run inbox.sql, and set schema if it has one of its own") from error
                 log.warning("waiting for Postgres or NATS: %s", _describe(error))
                 next_check = 0
                 stop.wait(1)

@@ -1,6 +1,6 @@
 /** @import { Failure } from './core/types.js' */
 
-const transactionEnded = 'the handler must not end its transaction, or ignore the error of a query'
+const transactionEnded = 'the handler must not end its transaction, or ignore the error of a query without rolling back to a savepoint'
 
 class Malformed extends Error {}
 

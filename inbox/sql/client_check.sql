@@ -8,40 +8,46 @@ create or replace function inbox_notice_once(state jsonb, message text) returns 
     select case when message <> coalesce(state ->> 'last_notice', '') then jsonb_build_object('notice', message, 'last_notice', message) else '{}' end
 $$;
 
--- Returns the step that keeps a process from handling events because of the durable consumer's subjects, or null.
--- Such a client can't leave an event to another process, so all processes must have the same subjects.
+-- Returns the step that ends a process because of the durable consumer's subjects, or null. A process changes them only if its
+-- old_subjects name them. Once it has passed this check, it also accepts the changes of other processes.
 create or replace function inbox_compare_subjects(request jsonb) returns jsonb language plpgsql stable set search_path from current as $$
 declare
     filters constant text[] := inbox_get_filters(request #> '{info, config}');
     own constant text[] := inbox_widest(inbox_texts(request -> 'subjects'));
+    old_subjects constant text[] := inbox_texts(request -> 'old_subjects');
+    are_written_by_inbox constant boolean := request #>> '{info, config, metadata, inbox.filters}' = array_to_string(filters, ' ');
 begin
-    if request -> 'info' = 'null' or filters = own then
-        return null;
-    elsif filters <> inbox_widest(inbox_texts(request -> 'old_subjects')) then
-        return inbox_step('fail', 'the durable consumer has the subjects ' || array_to_string(filters, ' ') || ', and this process has '
-            || array_to_string(own, ' ') || '. If another service uses that durable consumer, give this service another name. '
-            || 'To change the subjects, list the durable consumer''s in the setting old_subjects');
-    elsif exists (select from inbox_announcements
-        where durable::text = request #>> '{info, config, metadata, inbox.id}' and expires_at > now() and subjects not in (own, '{}'))
+    if request -> 'info' = 'null' or filters = own or old_subjects <> '{}' and filters <@ (own || old_subjects)
+        or (request -> 'has_compared_subjects')::boolean and are_written_by_inbox
     then
-        return inbox_step('wait', 'waiting to change the subjects, until the processes with the old ones have been stopped for 15 s');
-    elsif inbox_uncovered(filters, own) <> '{}' and (request #> '{info, num_ack_pending}')::int > 0 then
-        return inbox_step('wait', 'waiting to change the subjects, since an event awaits its ack: start a process with the old subjects until it is handled');
+        return null;
     end if;
-    return null;
+    return inbox_step('fail', 'the durable consumer has the subjects ' || array_to_string(filters, ' ') || ', and this process has '
+        || array_to_string(own, ' ') || '. If another service uses that durable consumer, give this service another name. '
+        || 'To change the subjects, or to roll a change back, list the durable consumer''s in the setting old_subjects');
 end $$;
+
+-- Times how long the same filters have been unwanted, and lists them in "drop" after 30 s. The time begins again after a gap between two
+-- checks, since the process that wants them may have been cut off from Postgres, too.
+create or replace function inbox_time_unwanted(state jsonb, unwanted jsonb) returns jsonb language sql stable as $$
+    select jsonb_build_object('checked_at', now(), 'unwanted_since', since, 'drop', case when since < now() - interval '30 s' then unwanted end)
+    from coalesce(case when state -> 'unwanted' = unwanted and (state ->> 'checked_at')::timestamptz > now() - interval '15 s'
+        then (state ->> 'unwanted_since')::timestamptz end, now()) as since
+$$;
 
 -- Returns the next step of inbox_plan for a state that has the durable consumer's info.
 create or replace function inbox_plan_for_client(state jsonb) returns jsonb language plpgsql set search_path from current as $$
 declare
-    request constant jsonb := state || jsonb_build_object('drop', state -> 'old_subjects', 'held', 0,
+    request constant jsonb := state || jsonb_build_object('held', 0,
         'limits', jsonb_build_object('max_ack_pending', 1, 'ack_wait', ((state -> 'timeout_millis')::bigint + 1000) * 1000000));
-    step constant jsonb := coalesce(inbox_compare_subjects(request), inbox_choose_step(request));
+    step constant jsonb := coalesce(inbox_compare_subjects(request), inbox_choose_step(request) || '{"has_compared_subjects" : true}');
 begin
     if step ->> 'step' = 'missing' then -- create it again, as a restart would
         return inbox_step('again') || '{"is_start" : true}';
     elsif step ->> 'step' <> 'ready' then
         return step;
+    elsif inbox_texts(step -> 'subjects') <> inbox_widest(inbox_texts(state -> 'subjects')) then
+        return inbox_step('fail', 'the durable consumer''s filters were set by hand: change them by hand, or give this process the same subjects');
     -- NATS keeps the order only with one unacknowledged message at a time.
     elsif (request #> '{info, config, max_ack_pending}')::int > 1 then
         return inbox_step('fail', 'another program has raised the durable consumer''s max_ack_pending: stop that one, and restart this service');
@@ -49,7 +55,7 @@ begin
         return inbox_step('stop', 'another program has left several messages unacknowledged, so their order is unknown. '
             || 'Let that program finish them, or run "' || inbox_statement('inbox_read_again', request) || '"');
     end if;
-    return step - 'subjects' || '{"is_start" : false}';
+    return step - 'subjects' || '{"is_start" : false}' || inbox_time_unwanted(state, step -> 'unwanted');
 end $$;
 
 -- Returns the members that the state gets after NATS has answered its request.
@@ -58,9 +64,12 @@ declare
     step constant text := state ->> 'step';
     response constant jsonb := (state ->> 'response')::jsonb;
     consumer_not_found constant text := '10014';
+    stream_not_found constant text := '10059';
 begin
     if step = 'read_durable' and response #>> '{error, err_code}' = consumer_not_found then
         return '{"info" : null}';
+    elsif response #>> '{error, err_code}' = stream_not_found then
+        return inbox_step('fail', 'the stream ' || (state ->> 'stream') || ' doesn''t exist: check its name and the NATS URL, or start the relay, which creates it');
     elsif step = 'report' and response -> 'error' is not null then
         return inbox_step('again') || '{"skips_report" : true}';
     elsif response -> 'error' is not null then

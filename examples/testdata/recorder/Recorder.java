@@ -60,6 +60,7 @@ public class Recorder implements Inbox.Handler {
                 "--spring.datasource.username=" + url.getUserInfo(),
                 "--spring.datasource.hikari.minimum-idle=1",
                 "--inbox.name=recorder",
+                "--inbox.stream=" + ENV.getOrDefault("STREAM", "EVENTS"),
                 "--inbox.subjects=" + subjects.replace(' ', ','),
                 "--inbox.old-subjects=" + ENV.getOrDefault("OLD_SUBJECTS", "").replace(' ', ','),
                 "--inbox.schema=" + ENV.getOrDefault("SCHEMA", ""),

@@ -22,15 +22,14 @@ func checkOtherSubjects(l *inboxLab) {
 	old := l.startRecorder("OLD_SUBJECTS=events.order.plcaed")
 	l.requireHandled("1")
 
-	// The old process goes on until it is stopped.
-	next := l.launchRecorder(both, "OLD_SUBJECTS=events.order.placed")
-	next.WaitLog("waiting to change the subjects")
-	l.sendPlaced("2")
-	l.requireHandled("1 2")
+	// A new subject counts while the old process still runs.
+	next := l.startRecorder(both, "OLD_SUBJECTS=events.order.placed events.order.plcaed")
+	for _, name := range []string{"2", "4"} {
+		l.sendEvent("events.user.created", name)
+		l.sendPlaced(name + "b")
+	}
+	l.requireHandled("1 2 2b 4 4b")
 	l.stop(old)
-	next.WaitLog("consuming")
-	l.sendEvent("events.user.created", "3")
-	l.requireHandled("1 2 3")
 
 	// Somebody changes the filters of the running consumer.
 	consumer, err := l.js.Consumer(l.Context(), "EVENTS", "recorder")
@@ -43,7 +42,51 @@ func checkOtherSubjects(l *inboxLab) {
 	if next.Wait(patience) == 0 {
 		l.Error("exit code 0 after the filters have changed")
 	}
-	l.requireHandled("1 2 3")
+	l.requireHandled("1 2 2b 4 4b")
+}
+
+// A deploy drops a subject while its events keep coming, and a rollback brings it back.
+func checkDroppedSubjectReturns(l *inboxLab, natsURL string) {
+	const both = "events.order.placed events.user.created"
+	old := l.startRecorder("NATS_URL="+natsURL, "SUBJECTS="+both)
+	next := l.startRecorder("NATS_URL="+natsURL, "OLD_SUBJECTS="+both)
+	l.sendEvent("events.user.created", "1")
+	l.sendEvent("events.user.created", "2")
+	l.requireHandled("1 2")
+	l.stop(old)
+	for _, name := range []string{"3", "4"} {
+		l.sendEvent("events.user.created", name)
+		l.sendPlaced(name + "b")
+	}
+	l.requireHandled("1 2 3b 4b")
+	l.startRecorder("NATS_URL="+natsURL, "SUBJECTS="+both, "OLD_SUBJECTS=events.order.placed")
+	l.requireHandled("1 2 3b 4b 3 4")
+	l.stop(next)
+	l.requireLetters("")
+}
+
+// Mistakes in the settings end the process with their remedy.
+func checkWrongSettings(l *inboxLab) {
+	for variable, remedy := range map[string]string{
+		"SCHEMA=missing":              "run inbox.sql",
+		"STREAM=EVENT":                "the stream EVENT doesn't exist",
+		"NATS_URL=nats://127.0.0.1:1": "can't connect to NATS",
+	} {
+		p := l.launchRecorder(variable)
+		if p.Wait(patience) == 0 || !strings.Contains(p.Logs(), remedy) {
+			l.Errorf("with %s, the process doesn't end with %q", variable, remedy)
+		}
+	}
+}
+
+// The log tells a failed hook from a failed handler, and names the timeout of a slow one.
+func checkLogOfFailures(l *inboxLab) {
+	p := l.startRecorder("TIMEOUT_MILLIS=1000")
+	l.sendEvent("events.order.placed", "hook", "ce-type", "error after the commit")
+	l.requireHandled("hook")
+	p.WaitLog("handled, but an error has followed the commit: event hook")
+	l.sendEvent("events.order.placed", "slow", "ce-type", "slow")
+	p.WaitLog("and the timeout is 1000 ms")
 }
 
 // An earlier program had a larger window. NATS would redeliver its messages in any order.

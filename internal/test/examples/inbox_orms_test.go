@@ -42,6 +42,9 @@ var adapterCases = map[string]func(*inboxLab){
 
 var sqlOnlyCases = map[string]func(*inboxLab){
 	"other subjects":          checkOtherSubjects,
+	"dropped subject":         func(l *inboxLab) { checkDroppedSubjectReturns(l, l.nats.URL()) },
+	"wrong settings":          checkWrongSettings,
+	"log of failures":         checkLogOfFailures,
 	"messages in flight":      checkSeveralUnacknowledgedMessages,
 	"restored database":       checkRestoredDatabase,
 	"lost beginning":          checkLostBeginning,
@@ -98,6 +101,10 @@ func TestORMsInPython(t *testing.T) {
 	for _, orm := range []string{"django", "sqlalchemy"} {
 		t.Run(orm, func(t *testing.T) { runORMCases(t, buildInboxInPython(t, orm)) })
 	}
+	t.Run("dropped subject of a work queue", func(t *testing.T) {
+		l := newInboxLab(setupWithoutOutbox(t), buildInboxInPython(t, "sqlalchemy"), 1)
+		checkDroppedSubjectReturns(l, l.useNATSProcesses(testenv.OldestNATS, 1, jetstream.WorkQueuePolicy)[0].URL())
+	})
 	t.Run("faults of a cluster with a work queue", func(t *testing.T) {
 		runFaultTrial(t, buildInboxInPython(t, "sqlalchemy"), trialVariant{nodes: 3, retention: jetstream.WorkQueuePolicy, batch: 1, concurrency: 1})
 	})

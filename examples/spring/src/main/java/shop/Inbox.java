@@ -8,9 +8,11 @@ import io.nats.client.Nats;
 import io.nats.client.Options;
 import io.nats.client.Subscription;
 import java.io.IOException;
+import java.lang.reflect.UndeclaredThrowableException;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CountDownLatch;
@@ -18,6 +20,7 @@ import java.util.concurrent.TimeUnit;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 import org.slf4j.event.Level;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnBooleanProperty;
 import org.springframework.boot.context.properties.ConfigurationProperties;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.boot.context.properties.bind.DefaultValue;
@@ -33,6 +36,7 @@ import tools.jackson.databind.node.ObjectNode;
 
 /** Handles each event of a JetStream stream once and in order, with the inbox's SQL. Copy this file, and see docs/other-languages.md. */
 @Component
+@ConditionalOnBooleanProperty(name = "inbox.enabled", matchIfMissing = true)
 @EnableConfigurationProperties(Inbox.Settings.class)
 public class Inbox implements SmartLifecycle {
     /** To change the subjects, list the former ones in oldSubjects. The timeout limits each statement of a handler, and each pause between two. */
@@ -42,7 +46,7 @@ public class Inbox implements SmartLifecycle {
 
     /** Does the work for an event. Services with the default propagation of Transactional join the inbox's transaction. */
     public interface Handler {
-        void handle(Event event);
+        void handle(Event event) throws Exception;
     }
 
     /** For an effect outside the database, pass source, id and version on as an idempotency key. */
@@ -73,6 +77,8 @@ public class Inbox implements SmartLifecycle {
     private static final JsonMapper JSON = new JsonMapper();
     /** With these, Hibernate and Bean Validation refuse a value before Postgres gets it, so there is no SQLSTATE. */
     private static final List<String> REFUSALS = List.of("org.hibernate.PropertyValueException", "jakarta.validation.ConstraintViolationException");
+    /** The SQLSTATEs for a missing schema, function and table. */
+    private static final List<String> NOT_INSTALLED = Arrays.asList("3F000", "42883", "42P01");
 
     private final Settings settings;
     private final Handler handler;
@@ -92,6 +98,12 @@ public class Inbox implements SmartLifecycle {
 
     @Override
     public void start() {
+        try {
+            // One header outside ASCII would end the reader of jnats. So headers are turned off, and readMessage fetches each message.
+            nats = Nats.connect(Options.builder().server(settings.natsUrl()).maxReconnects(-1).noHeaders().noNoResponders().build());
+        } catch (IOException | InterruptedException | IllegalArgumentException e) {
+            throw new IllegalStateException("can't connect to NATS: check the server and inbox.nats-url. In a test, set inbox.enabled=false", e);
+        }
         thread.start();
     }
 
@@ -115,8 +127,6 @@ public class Inbox implements SmartLifecycle {
         state = JSON.valueToTree(Map.of("consumer", settings.name(), "stream", settings.stream(), "subjects", settings.subjects(),
                 "old_subjects", settings.oldSubjects(), "timeout_millis", settings.timeout().toMillis()));
         try {
-            // One header outside ASCII would end the reader of jnats. So headers are turned off, and readMessage fetches each message.
-            nats = Nats.connect(Options.builder().server(settings.natsUrl()).maxReconnects(-1).noHeaders().noNoResponders().build());
             try {
                 consume();
             } finally {
@@ -141,6 +151,9 @@ public class Inbox implements SmartLifecycle {
                     continue;
                 }
             } catch (RuntimeException e) {
+                if (NOT_INSTALLED.contains(findSqlState(e))) {
+                    throw new IOException("the inbox's SQL is missing or old: run inbox.sql, and set inbox.schema if it has one of its own", e);
+                }
                 LOG.warn("waiting for Postgres or NATS: {}", describe(e));
                 nextCheck = Instant.MIN;
             }
@@ -193,9 +206,7 @@ public class Inbox implements SmartLifecycle {
             transaction.executeWithoutResult(status -> {
                 JsonNode event = attempt.setAll(call("inbox_begin", attempt).asObject()).remove("event");
                 if (event != null) {
-                    handler.handle(new Event(event.get("source").asString(), event.get("id").asString(), event.get("version").asString(),
-                            new String(event.get("subject").binaryValue(), UTF_8),
-                            JSON.readValue(new String(event.get("header").binaryValue(), UTF_8), new TypeReference<>() {}), event.get("payload").binaryValue()));
+                    callHandler(event);
                 }
                 attempt.set("transaction", call("inbox_finish", JSON.nullNode()));
             });
@@ -204,6 +215,17 @@ public class Inbox implements SmartLifecycle {
             attempt.put("error", describe(e).getBytes(UTF_8)).put("sqlstate", findSqlState(e));
         }
         keep(transaction.execute(status -> call("inbox_answer", attempt).asObject()));
+    }
+
+    private void callHandler(JsonNode event) {
+        String subject = new String(event.get("subject").binaryValue(), UTF_8);
+        Map<String, List<String>> header = JSON.readValue(new String(event.get("header").binaryValue(), UTF_8), new TypeReference<>() {});
+        try {
+            handler.handle(new Event(event.get("source").asString(), event.get("id").asString(), event.get("version").asString(),
+                    subject, header, event.get("payload").binaryValue()));
+        } catch (Exception e) {
+            throw e instanceof RuntimeException unchecked ? unchecked : new UndeclaredThrowableException(e);
+        }
     }
 
     /** Has a subscription of its own, since a delivery keeps its original subject, and a late one must not reach the next request. */
