@@ -68,13 +68,16 @@ func checkDroppedSubjectReturns(l *inboxLab, natsURL string) {
 // Mistakes in the settings end the process with their remedy.
 func checkWrongSettings(l *inboxLab) {
 	for variable, remedy := range map[string]string{
-		"SCHEMA=missing":              "run inbox.sql",
-		"STREAM=EVENT":                "the stream EVENT doesn't exist",
-		"NATS_URL=nats://127.0.0.1:1": "can't connect to NATS",
+		"SCHEMA=missing": "run inbox.sql",
+		"STREAM=EVENT":   "the stream EVENT doesn't exist",
+		"NATS_URL=nats://shop:hunter2@127.0.0.1:1": "can't connect to NATS",
 	} {
 		p := l.launchRecorder(variable)
 		if p.Wait(patience) == 0 || !strings.Contains(p.Logs(), remedy) {
 			l.Errorf("with %s, the process doesn't end with %q", variable, remedy)
+		}
+		if strings.Contains(p.Logs(), "hunter2") {
+			l.Error("the log has the password")
 		}
 	}
 }

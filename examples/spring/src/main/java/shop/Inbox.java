@@ -102,7 +102,9 @@ public class Inbox implements SmartLifecycle {
             // One header outside ASCII would end the reader of jnats. So headers are turned off, and readMessage fetches each message.
             nats = Nats.connect(Options.builder().server(settings.natsUrl()).maxReconnects(-1).noHeaders().noNoResponders().build());
         } catch (IOException | InterruptedException | IllegalArgumentException e) {
-            throw new IllegalStateException("can't connect to NATS: check the server and inbox.nats-url. In a test, set inbox.enabled=false", e);
+            // The exception's message has the URL with its password, so only its class is reported.
+            throw new IllegalStateException("can't connect to NATS (" + e.getClass().getSimpleName()
+                    + "): check the server and inbox.nats-url. In a test, set inbox.enabled=false");
         }
         thread.start();
     }
