@@ -38,7 +38,7 @@ create or replace function inbox_any_matches(filters jsonb, subject bytea) retur
 $$;
 
 -- Decides on a message whose subject the process doesn't have. The result is as that of inbox_offer.
-create or replace function inbox_begin_offer(attempt jsonb) returns text language plpgsql set search_path from current as $$
+create or replace function inbox_decide_other_subject(attempt jsonb) returns text language plpgsql set search_path from current as $$
 declare
     m constant record := inbox_read_message(attempt);
     durable_id constant uuid := attempt ->> 'durable_id';
@@ -48,7 +48,7 @@ begin
     if verdict <> 'undecided' or not inbox_any_matches(attempt -> 'drop', m.subject) then
         return verdict;
     end if;
-    -- This client holds no message during a check, so it can drop a filter only while none awaits an ack. Save this one until its subject returns.
+    -- This client can drop a filter only while no message is unacknowledged. So save this message in dead_letters, and acknowledge it.
     perform inbox_save_letter(attempt ->> 'consumer', durable_id, attempt ->> 'instance', m.delivery, m.sequence, m.unix_nanoseconds,
         m.subject, m.headers, null, m.payload, null);
     return 'dropped';
@@ -62,7 +62,7 @@ declare
     claim record;
 begin
     if not inbox_any_matches(attempt -> 'subjects', m.subject) then
-        return jsonb_build_object('result', inbox_begin_offer(attempt));
+        return jsonb_build_object('result', inbox_decide_other_subject(attempt));
     end if;
     select * into claim from inbox_claim_messages(consumer_name, durable_id, attempt ->> 'instance', m.delivery,
         array[m.sequence], array[m.unix_nanoseconds], array[m.subject], array[m.headers], array[null::bytea]);
@@ -130,12 +130,12 @@ $$;
 create or replace function inbox_answer_commit(attempt jsonb) returns jsonb language plpgsql set search_path from current as $$
 declare
     m constant record := inbox_read_message(attempt);
-    -- Another process usually takes a message that comes again at once.
+    -- The first redelivery has no delay, since it usually goes to another process.
     give_back constant jsonb := inbox_step('wait') || jsonb_build_object('reply_body', inbox_format_nak(least(100 * (m.delivery_count - 1), 1000)));
 begin
     if attempt -> 'error' is not null then
-        -- A synchronous standby may lack this commit. The repeat waits for it.
-        return give_back || jsonb_build_object('notice', concat('handled, but an error has followed the commit: event ', attempt ->> 'event_id',
+        -- A synchronous standby may lack this commit. So don't acknowledge: the redelivery's commit waits for the standby.
+        return give_back || jsonb_build_object('notice', concat('committed, but an error has followed: event ', attempt ->> 'event_id',
             ': ', encode(decode(attempt ->> 'error', 'base64'), 'escape')));
     end if;
     return case attempt ->> 'result'
@@ -157,7 +157,8 @@ declare
     millis constant bigint := 1000 * extract(epoch from now() - (attempt ->> 'began_at')::timestamptz);
     details constant text := ': event ' || coalesce(attempt ->> 'event_id', encode((inbox_parse(m.headers)).event_id, 'escape'))
         || case when millis > (attempt -> 'timeout_millis')::bigint
-            then ': the attempt took ' || millis || ' ms, and the timeout is ' || (attempt ->> 'timeout_millis') || ' ms' else '' end
+            then ': the attempt took ' || millis || ' ms, and the timeout for each statement or pause is ' || (attempt ->> 'timeout_millis') || ' ms'
+            else '' end
         || ': ' || encode(cause, 'escape');
     delay_millis constant bigint := 100 * least(2 ^ least(m.delivery_count - 1, 7), 100);
 begin
@@ -171,8 +172,8 @@ begin
     return jsonb_build_object('reply_body', inbox_format_nak(delay_millis), 'notice', 'not handled yet' || details);
 end $$;
 
--- Ends an attempt, in a new transaction. The attempt has any result of inbox_finish as "transaction". After an error, it has "error" in base64 and any
--- "sqlstate". 22I03 says that the event can never be handled.
+-- Ends an attempt, in a new transaction. If inbox_finish was called, the attempt has its result as "transaction". After an error, it has "error"
+-- in base64 and any "sqlstate". 22I03 says that the event can never be handled.
 --
 -- It returns the next state. Commit, log any "notice", and then publish "reply_body" to the message's reply subject.
 create or replace function inbox_answer(client_attempt text) returns text language plpgsql set search_path from current as $$

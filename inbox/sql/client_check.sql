@@ -8,8 +8,8 @@ create or replace function inbox_notice_once(state jsonb, message text) returns 
     select case when message <> coalesce(state ->> 'last_notice', '') then jsonb_build_object('notice', message, 'last_notice', message) else '{}' end
 $$;
 
--- Returns the step that ends a process because of the durable consumer's subjects, or null. A process changes them only if its
--- old_subjects name them. Once it has passed this check, it also accepts the changes of other processes.
+-- Returns the step that ends a process because of the durable consumer's subjects, or null. At the start, filters that differ from the
+-- process's subjects pass only if old_subjects is set, and has those that the process lacks. Later, every change by the inbox passes.
 create or replace function inbox_compare_subjects(request jsonb) returns jsonb language plpgsql stable set search_path from current as $$
 declare
     filters constant text[] := inbox_get_filters(request #> '{info, config}');
@@ -18,13 +18,13 @@ declare
     are_written_by_inbox constant boolean := request #>> '{info, config, metadata, inbox.filters}' = array_to_string(filters, ' ');
 begin
     if request -> 'info' = 'null' or filters = own or old_subjects <> '{}' and filters <@ (own || old_subjects)
-        or (request -> 'has_compared_subjects')::boolean and are_written_by_inbox
+        or (request -> 'has_passed_subject_check')::boolean and are_written_by_inbox
     then
         return null;
     end if;
     return inbox_step('fail', 'the durable consumer has the subjects ' || array_to_string(filters, ' ') || ', and this process has '
         || array_to_string(own, ' ') || '. If another service uses that durable consumer, give this service another name. '
-        || 'To change the subjects, or to roll a change back, list the durable consumer''s in the setting old_subjects');
+        || 'To change the subjects, or to roll a change back, set old_subjects to the durable consumer''s subjects');
 end $$;
 
 -- Times how long the same filters have been unwanted, and lists them in "drop" after 30 s. The time begins again after a gap between two
@@ -40,7 +40,7 @@ create or replace function inbox_plan_for_client(state jsonb) returns jsonb lang
 declare
     request constant jsonb := state || jsonb_build_object('held', 0,
         'limits', jsonb_build_object('max_ack_pending', 1, 'ack_wait', ((state -> 'timeout_millis')::bigint + 1000) * 1000000));
-    step constant jsonb := coalesce(inbox_compare_subjects(request), inbox_choose_step(request) || '{"has_compared_subjects" : true}');
+    step constant jsonb := coalesce(inbox_compare_subjects(request), inbox_choose_step(request) || '{"has_passed_subject_check" : true}');
 begin
     if step ->> 'step' = 'missing' then -- create it again, as a restart would
         return inbox_step('again') || '{"is_start" : true}';

@@ -87,9 +87,9 @@ func checkLogOfFailures(l *inboxLab) {
 	p := l.startRecorder("TIMEOUT_MILLIS=1000")
 	l.sendEvent("events.order.placed", "hook", "ce-type", "error after the commit")
 	l.requireHandled("hook")
-	p.WaitLog("handled, but an error has followed the commit: event hook")
+	p.WaitLog("committed, but an error has followed: event hook")
 	l.sendEvent("events.order.placed", "slow", "ce-type", "slow")
-	p.WaitLog("and the timeout is 1000 ms")
+	p.WaitLog("the timeout for each statement or pause is 1000 ms")
 }
 
 // An earlier program had a larger window. NATS would redeliver its messages in any order.
