@@ -28,6 +28,7 @@ func TestErrorsAreExplained(t *testing.T) {
 // Every message that docs/errors.md explains is one of the program.
 func TestErrorsExist(t *testing.T) {
 	var program strings.Builder
+	program.WriteString(readFile(t, filepath.Join("inbox", "inbox.sql")))
 	for _, folder := range append(listPackages(t, "-deps", "."), "inbox") {
 		program.WriteString(strings.ReplaceAll(sources(t, folder), `\"`, `"`))
 	}
