@@ -140,7 +140,7 @@ begin
     end if;
     return case attempt ->> 'result'
         when 'wanted' then give_back
-        when 'undecided' then give_back || case when m.delivery_count % 10 = 1 then jsonb_build_object('notice',
+        when 'undecided' then give_back || case when mod(m.delivery_count, 10) = 1 then jsonb_build_object('notice',
             'events wait, since no running process has the next one''s subject: ' || encode(m.subject, 'escape')) else '{}' end
         when 'dropped' then inbox_step('wait') || '{"reply_body" : "+ACK"}'
         when 'follower' then '{"reply_body" : "+ACK"}' || inbox_notice_once(attempt,

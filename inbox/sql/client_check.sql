@@ -17,7 +17,7 @@ declare
     old_subjects constant text[] := inbox_texts(request -> 'old_subjects');
     are_written_by_inbox constant boolean := request #>> '{info, config, metadata, inbox.filters}' = array_to_string(filters, ' ');
 begin
-    if request -> 'info' = 'null' or filters = own or old_subjects <> '{}' and filters <@ (own || old_subjects)
+    if request -> 'info' = 'null' or filters = own or old_subjects <> '{}' and arraycontained(filters, own || old_subjects)
         or (request -> 'has_passed_subject_check')::boolean and are_written_by_inbox
     then
         return null;
@@ -112,8 +112,9 @@ declare
         || jsonb_strip_nulls(given - '{api, body, response, notice, reason, remedy, reply_body}'::text[]);
     change jsonb;
     message text;
+    nats_name constant text := E'^[^\\s.*>/]+$';
 begin
-    if (state ->> 'stream' ~ '^[^[:space:].*>/]+$' and state ->> 'durable' ~ '^[^[:space:].*>/]+$' and inbox_texts(state -> 'subjects') <> '{}') is not true then
+    if (state ->> 'stream' ~ nats_name and state ->> 'durable' ~ nats_name and inbox_texts(state -> 'subjects') <> '{}') is not true then
         return inbox_step('fail', 'set the subjects, and give the stream and the consumer names without spaces, dots, slashes and wildcards');
     end if;
     change := case when given -> 'response' is null then inbox_begin_check(state) else inbox_read_response(given) end;

@@ -4,7 +4,7 @@ const assert = require('node:assert/strict')
 const { test } = require('node:test')
 const { Settings } = require('../js/settings.js')
 
-/** @param {Partial<Inbox<unknown>>} options */
+/** @param {Partial<Inbox<unknown, unknown>>} options */
 function newSettings(options) {
   const db = /** @type {Pool} */ ({ options: { max: 6 } })
   return new Settings({ name: 'email', stream: 'EVENTS', db, handle: async () => {}, ...options })
