@@ -51,10 +51,14 @@ func (s *shop) runPrintedStatement(p *testenv.Process, function string) {
 
 func checkRestoredDatabase(l *inboxLab) {
 	cluster := testenv.Postgres(l)
+	var sent []string
 	handle := func(names string) {
 		p := l.startRecorder()
 		l.sendPlaced(names)
 		l.sendEvent("events.user.created", "skipped")
+		sent = append(sent, names)
+		// NATS counts an event as pending only some time after the publish, so its counts alone can end the wait too soon.
+		l.requireHandled(strings.Join(sent, " "))
 		testenv.Eventually(l, "the acks", func() bool {
 			consumer, err := l.js.Consumer(l.Context(), "EVENTS", "recorder")
 			return err == nil && consumer.CachedInfo().NumAckPending == 0 && consumer.CachedInfo().NumPending == 0
