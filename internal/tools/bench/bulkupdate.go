@@ -1,6 +1,6 @@
 package main
 
-// The relay and the poller while another table of their database, which is not published, gets a bulk update.
+// The relay, the poller and Debezium while another table of their database, which is not published, gets a bulk update.
 
 import (
 	"context"
@@ -22,7 +22,7 @@ var bulkUpdateColumns = []string{"a bulk update of another table", "longest dela
 
 // bulkPublishers begins with the baseline. decodingMemory is logical_decoding_work_mem, or empty for the default.
 var bulkPublishers = []struct{ name, mode, decodingMemory string }{
-	{"poller", pollerMode, ""}, {"relay", "mark", ""}, {"relay with 1GB for decoding", "mark", "1GB"},
+	{"poller", pollerMode, ""}, {"relay", "mark", ""}, {"relay with 1GB for decoding", "mark", "1GB"}, {"Debezium, tuned", debeziumMode, ""},
 }
 
 // bulkUpdate changes every row of the table accounts.
@@ -80,7 +80,7 @@ func createAccountsSQL(rows int) []string {
 
 func (p publisher) measureBulkUpdates(ctx context.Context, updates []bulkUpdate) (runs []bulkUpdateRun, err error) {
 	events := 1
-	err = p.publishFirstEvent(ctx, func(*relay) error {
+	err = p.whilePublishing(ctx, func(*relay) error {
 		for _, update := range updates {
 			run, err := p.measureBulkUpdate(ctx, update)
 			if err != nil {

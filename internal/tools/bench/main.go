@@ -3,13 +3,14 @@
 // backlog through the same publication into a file; a reader at the relay's own
 // pace that only counts; and publishing without Postgres. What counts is their
 // ratio within a round. It also measures the application's cost per event, a
-// poller as the baseline, the floor of a backlog, the cost at steady rates, wait, pauses at a restart or fault,
+// poller as the baseline, Debezium Server, the floor of a backlog, the cost at steady rates, wait, pauses at a restart or fault,
 // following rows, servers at a distance, the inbox, a bulk update of another table, latency, and an idle relay.
 // Linux only: it reads CPU times and memory from /proc.
 //
 //	go run ./internal/tools/bench                      about 50 minutes
 //	go run ./internal/tools/bench -quick               some minutes
 //	go run ./internal/tools/bench -only mark -rounds 9
+//	go run ./internal/tools/bench -only Debezium       downloads 780 MB once, with mvn and micromamba
 //	go run ./internal/tools/bench -only ^rows          OUTBOX_FOLLOW=rows
 //	go run ./internal/tools/bench -only inbox          the inbox's libraries, next to those of 1.2.0
 //	go run ./internal/tools/bench -only consumers      their concurrency and memory

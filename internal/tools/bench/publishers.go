@@ -16,21 +16,27 @@ import (
 	"outbox-relay/internal/tools/bench/measure"
 )
 
-// publisher is the poller or a relay, with a database and an empty stream of its own.
+// publisher is the poller, a relay or one of their peers, with a database and an empty stream of its own.
 type publisher struct {
 	db     *measure.Database
 	broker *broker
 	start  func() (*relay, error)
-	// recorded is a query whether the outcomes of the first $1 events are recorded.
+	// recorded is a query whether the outcomes of the first $1 events are recorded. Debezium has none.
 	recorded string
 }
 
-// pollerMode selects the poller. Every other mode is the relay's OUTBOX_AFTER_PUBLISH.
-const pollerMode = "poller"
+// These modes select the poller, and the tuned Debezium with an empty table. Every other mode is the relay's OUTBOX_AFTER_PUBLISH.
+const (
+	pollerMode   = "poller"
+	debeziumMode = "Debezium"
+)
 
 // withPublisher calls use with a publisher that isn't running yet. Its table has so many published rows.
 // The statements in prepare run before the relay has a slot.
 func (s *servers) withPublisher(ctx context.Context, mode string, history, replicas int, use func(publisher) error, prepare ...string) (err error) {
+	if mode == debeziumMode {
+		return s.withDebezium(ctx, tunedDebezium, use, prepare...)
+	}
 	b, err := s.startBroker(ctx, replicas, nil)
 	if err != nil {
 		return err
@@ -94,6 +100,41 @@ func (p publisher) drain(ctx context.Context, events int, then func(*relay) erro
 		err = then(r)
 	}
 	return errors.Join(err, r.stop())
+}
+
+// whilePublishing starts the publisher, calls use once it has stored a new event, and stops it.
+func (p publisher) whilePublishing(ctx context.Context, use func(*relay) error) error {
+	r, err := p.start()
+	if err != nil {
+		return err
+	}
+	if err = p.publishProbe(ctx, r); err == nil {
+		err = use(r)
+	}
+	return errors.Join(err, r.stop())
+}
+
+// publishProbe writes an event with a number of its own, and waits until that is the stream's last message.
+func (p publisher) publishProbe(ctx context.Context, r *relay) error {
+	number := time.Now().UnixMicro()
+	if err := write(ctx, p.db.SQL, number); err != nil {
+		return err
+	}
+	stored, err := p.broker.js.Stream(ctx, stream)
+	if err != nil {
+		return err
+	}
+	return await(ctx, "a new event", 5*time.Millisecond, func() (bool, error) {
+		last, err := stored.GetLastMsgForSubject(ctx, ">")
+		if errors.Is(err, jetstream.ErrMsgNotFound) {
+			return false, r.checkRunning()
+		}
+		if err != nil {
+			return false, err
+		}
+		found, _ := parseNumber(last.Data)
+		return found == number, r.checkRunning()
+	})
 }
 
 // backends returns the process ids of the publisher's sessions. No writer may be connected.

@@ -22,6 +22,8 @@ const stream = "EVENTS"
 type relay struct {
 	*child.Process
 	log bytes.Buffer
+	// stopCode is the exit code with which the program answers SIGTERM.
+	stopCode int
 }
 
 // startRelay starts a relay of the database, on the broker's remote host if it has one.
@@ -70,13 +72,21 @@ func (w Workload) settings() []string {
 	return append(all, "OUTBOX_TABLE_LAYOUT=as-is", "OUTBOX_STATUS_PENDING=pending", "OUTBOX_STATUS_PUBLISHED=published")
 }
 
-// stop ends the relay. An exit code other than 0 is an error.
+// stop ends the relay. An exit code other than stopCode is an error.
 func (r *relay) stop() error {
 	_ = r.Signal(syscall.SIGTERM) // it may have ended
-	if code := r.ExitCode(); code != 0 {
+	if code := r.ExitCode(); code != r.stopCode {
 		return fmt.Errorf("relay: exit code %d\n%s", code, r.log.Bytes())
 	}
 	return nil
+}
+
+// checkRunning returns an error if the program has ended.
+func (r *relay) checkRunning() error {
+	if r.Running() {
+		return nil
+	}
+	return fmt.Errorf("the program has ended by itself\n%s", r.log.Bytes())
 }
 
 // awaitCheckpoint waits until this is so of the relay's checkpoint.

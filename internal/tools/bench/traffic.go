@@ -126,11 +126,17 @@ func write(ctx context.Context, conn *pgx.Conn, number int64) error {
 	return err
 }
 
-// numberKey comes before an event's number, also after jsonb has reordered the payload.
-const numberKey = `"order": `
-
+// numberedPayload ends with the event's number, also after jsonb has reordered its members.
 func numberedPayload(number int64) string {
-	return `{"line": 1, "text": "` + pad + `", ` + numberKey + strconv.FormatInt(number, 10) + `}`
+	return `{"line": 1, "text": "` + pad + `", "order": ` + strconv.FormatInt(number, 10) + `}`
+}
+
+// parseNumber returns the number in a message's body. The payload may be inside a JSON string, as Debezium sends it by default.
+func parseNumber(body []byte) (int64, error) {
+	_, rest, _ := bytes.Cut(body, []byte(`"order`))
+	_, rest, _ = bytes.Cut(rest, []byte(": "))
+	digits, _, _ := bytes.Cut(rest, []byte("}"))
+	return strconv.ParseInt(string(digits), 10, 64)
 }
 
 // pad makes a payload of about 200 bytes.
@@ -139,9 +145,7 @@ const pad = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef012
 
 // arrive is called for one message after the other.
 func (t *traffic) arrive(msg jetstream.Msg) {
-	_, rest, _ := bytes.Cut(msg.Data(), []byte(numberKey))
-	digits, _, _ := bytes.Cut(rest, []byte("}"))
-	number, err := strconv.Atoi(string(digits))
+	number, err := parseNumber(msg.Data())
 	if err != nil {
 		return // not ours: it is waited for in vain
 	}

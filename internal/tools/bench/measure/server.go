@@ -114,6 +114,14 @@ func (s *Server) NewPolledDatabase(ctx context.Context, history int) (*Database,
 	})
 }
 
+// NewRoutedDatabase makes a database with an empty table like that of Debezium's outbox router. Only the names are those of our other tables.
+func (s *Server) NewRoutedDatabase(ctx context.Context) (*Database, error) {
+	return s.copyTemplate(ctx, "routed", func(conn *pgx.Conn) error {
+		return postgres.Each(ctx, conn, `create table events (id uuid primary key default gen_random_uuid(),
+			aggregate_type varchar(255) not null, aggregate_id varchar(255) not null, event_type varchar(255) not null, payload jsonb)`)
+	})
+}
+
 // copyTemplate returns a new copy of a database that fill prepares once.
 func (s *Server) copyTemplate(ctx context.Context, template string, fill func(*pgx.Conn) error) (*Database, error) {
 	err := s.ensureTemplate(ctx, template, fill)
