@@ -1,9 +1,3 @@
-// Package provenance stores the relay's history in the checkpoint: since when it has published each table, what each table was called, and
-// which messages were lost. The command verify reads this history instead of guessing it.
-//
-// facts.go defines the values, and store.go reads and writes them. rows.go decides whether a row is older or newer than a recorded moment.
-// gaps.go lists the open gaps, and gaps_write.go records and closes them. leftout.go records which pending rows the relay has skipped on
-// purpose.
 package provenance
 
 import (

@@ -1,9 +1,3 @@
-// Package tableset decides which tables a session has, under which names, and which of them have a fault.
-//
-// A table is known by its OID. Its name is part of its events' ids, and after a crash the relay must find in the
-// slot exactly the events that it has sent. So the checkpoint has a Roster of the tables, and names and membership
-// change only while no event is unrecorded. roster.go makes that decision, catalog.go and store.go read its facts,
-// set.go and inspect.go load the tables, changes.go follows them, and unknown.go decides about events of other tables.
 package tableset
 
 import (

@@ -1,13 +1,3 @@
-// Package relay moves events from a replication slot to a stream, and keeps doing so whatever fails on
-// either side. It promises that each committed event is stored in the stream exactly once and in commit
-// order, and that the slot's confirmed LSN never passes an event whose outcome isn't durable in Postgres.
-//
-// A Relay supervises sessions. One session runs at a time, and nothing of it outlives it: after an error
-// the next one starts from the checkpoint. What remains in the process is the connection to NATS, the
-// metrics, and the little that earlier sessions have shown (past).
-//
-// This package has the exported types, the supervisor (relay.go, failures.go, standby.go, stayup.go) and the wiring of a session
-// (session.go, watch.go, lateness.go, locks.go, lostlinks.go). The parts are below internal; docs/internals.md describes them.
 package relay
 
 import (

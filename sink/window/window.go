@@ -1,39 +1,3 @@
-// Package window decides how events get their places in a stream. A Window holds the events that were sent
-// and have no outcome yet. It says which sequence each copy must follow, what the answers mean, and, when
-// something has gone wrong, which events the stream has and what must be sent again.
-//
-// It does no I/O, takes no lock, starts no goroutine and reads no clock: each method is a function of the
-// state and its arguments. Its owner makes one call at a time. After each call it takes out what is stored
-// (see Stored), and checks whether the window is broken (see State).
-//
-// window.go sends, answer.go judges answers, and resync.go repairs a broken window, with match.go for what
-// the stream has. find.go uses match.go at a start, when there is no window yet. queue.go and arena.go hold
-// the events.
-//
-// # How an event gets its one place
-//
-// Each message carries the sequence that it must follow (Nats-Expected-Last-Sequence). So the server stores
-// it at exactly the sequence that it was given here, or refuses it. Thousands are in flight at a time; if
-// one is refused, so are all behind it. An event is stored when an answer of the stream names its sequence.
-//
-// Whatever else happens breaks the window. Nothing more is sent until all copies are answered, or have had
-// their time. Then the messages behind the last known one are read from the stream and matched with the
-// events (see Match), and the events that are not among them are sent again: the first one alone, since a
-// stream that does not store it refuses everything behind it.
-//
-// Others may publish to the stream on subjects of their own. Then events are sent one at a time, because a
-// message of theirs could otherwise take the place of an event, and the events behind it would overtake it.
-// If the stream's subjects show that others are expected (see Stream.Shared), that holds from the first event on.
-//
-// What can go wrong then is a late copy: one that was sent before, was not answered, and lands after the
-// stream was read. If the event has the same sequence as before, that does no harm, since the copy is the
-// very message that belongs there. If the event has another sequence, the copy could take the place of
-// another event, so copies get more time in that case (see Quiet).
-//
-// Copies of an earlier session are not in the window at all. But this session gives each event the same
-// sequence as that one, as long as nothing shifts it: a foreign message, or an event that is left out.
-// While such copies can land, a message that doesn't match the window ends the session (see ErrUnmatched),
-// since only the slot shows what it is. A shift waits until none of them can land (see PassedOver).
 package window
 
 import (

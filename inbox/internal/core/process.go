@@ -1,7 +1,3 @@
-// Package core decides what a process of a consumer pulls, handles, acknowledges, gives back or waits for. It does no I/O, and reads no
-// clock. ../../js/core is the same in JavaScript, and the stories in ../../testdata test both.
-//
-// The caller sets the time, reports what has happened, and then calls [Process.Decide] for the next actions.
 package core
 
 import (

@@ -1,6 +1,3 @@
-// Package audit looks for two kinds of damage that a stream's last sequence doesn't show: acknowledged messages that are missing
-// (recent.go, holes.go), and consumers whose position is beyond the stream's end (consumers.go, refill.go). New messages hide both, so events
-// wait for an inspection, but only briefly (budget.go). The audit records its findings in the checkpoint, and changes nothing in NATS.
 package audit
 
 import (

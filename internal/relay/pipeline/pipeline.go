@@ -1,8 +1,3 @@
-// Package pipeline reads events from the slot and rows from the table, and publishes them in order. It reports each event's
-// outcome (stored, parked or skipped) to a checkpoint.Tracker. Package recording takes the outcomes from there and writes them
-// to Postgres.
-//
-// The stories in testdata show its behaviour case by case. Begin with testdata/README.md.
 package pipeline
 
 import (

@@ -1,5 +1,3 @@
-// Package recording writes each event's outcome (stored, parked or skipped) to Postgres together with the checkpoint, and
-// confirms LSNs to the slot. It owns a session's SQL connection, and runs the statements that the pipeline needs.
 package recording
 
 import (

@@ -1,5 +1,3 @@
-// Package startup finds out where a session starts. It gathers the facts, carries out the plan of package recovery,
-// and matches the stream with the slot. An adoption changes the same facts by hand.
 package startup
 
 import (

@@ -1,0 +1,28 @@
+// Package pipeline reads events from the slot and rows from the table, and publishes them in order. It reports each event's
+// outcome (stored, parked or skipped) to a checkpoint.Tracker. Package recording takes the outcomes from there and writes them
+// to Postgres.
+//
+// The stories in testdata show its behaviour case by case. Begin with testdata/README.md.
+//
+// # Holds
+//
+// outbox_relay_holds lists each parked event with a digest of its table and aggregate, in the order of parking (holds.go). For an
+// event of a held aggregate, the pipeline asks Postgres, whose rows decide: a deleted or published row holds nothing.
+//
+// An event is listed before any later one is sent. So after a crash, matching knows which events were left out, and followers need no
+// barrier of their own.
+//
+// Followers are published from their rows, 1,000 at a time and in the list's order, until one is parked again. The pipeline searches
+// for free followers after each retry, and every 5 s while there are any.
+//
+// # Following rows
+//
+// With OUTBOX_FOLLOW=rows, whether an insert is an event still depends only on WAL. Its row is read after a snapshot that sees its
+// transaction, in the same query as the commit gate's (follower.go). A row that isn't sent can be a barrier.
+//
+// Marks, leftovers and failures carry a digest of message and due time (package rowversion), and lapse if the row has another. An
+// unchanged xmin is a quicker proof.
+//
+// After a crash, a message belongs to an event by id and position. If it is gone, it had the version of its insert, unless the session
+// has stored another in outbox_relay_changes before sending (changes.go).
+package pipeline
