@@ -9,7 +9,9 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go"
@@ -183,4 +185,25 @@ func readSources(t testing.TB) {
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// repeatUntilStopped runs step in the background. Stopping waits for the current step, and an error fails the test.
+func (s *shop) repeatUntilStopped(pause time.Duration, step func(context.Context) error) (stop func()) {
+	ctx, cancel := context.WithCancel(s.Context())
+	var running sync.WaitGroup
+	running.Go(func() {
+		for ctx.Err() == nil {
+			if err := step(context.WithoutCancel(ctx)); err != nil {
+				s.Error(err)
+				return
+			}
+			time.Sleep(pause)
+		}
+	})
+	stop = func() {
+		cancel()
+		running.Wait()
+	}
+	s.Cleanup(stop)
+	return stop
 }

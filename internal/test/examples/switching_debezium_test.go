@@ -3,6 +3,7 @@ package examples
 import (
 	"context"
 	"encoding/json"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -11,34 +12,59 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/debezium"
 )
 
-// routedShop is a shop whose outbox a router publishes to stream SHOP. The table named "written" has a copy of each event.
+// routedShop is a shop whose outbox Debezium Server publishes to stream SHOP. The table named "written" has a copy of each event.
 type routedShop struct {
 	*shop
-	slot       string
-	stopRouter func()
+	router     *testenv.Process
 	stopWriter func()
 	// deletesRows makes the writer delete each row in the transaction that inserts it.
 	deletesRows bool
 }
 
 func setupRouted(t *testing.T, stream jetstream.StreamConfig, deletesRows bool) *routedShop {
+	testenv.Full(t)
 	t.Parallel()
-	// The router decodes WAL again at each read, so it must not get that of other tests.
-	s := &routedShop{shop: setupOn(t, testenv.Database(t, testenv.OwnPostgres(t, nil))), slot: "debezium", deletesRows: deletesRows}
+	// The manual names the slot, and a slot's name is unique in its cluster.
+	s := &routedShop{shop: setupOn(t, testenv.Database(t, testenv.OwnPostgres(t, nil))), deletesRows: deletesRows}
 	s.exec(`create table outboxevent (id uuid primary key, aggregatetype varchar(255) not null, aggregateid varchar(255) not null,
 			type varchar(255) not null, payload jsonb);
 		create table written (n serial primary key, id uuid not null, kind text not null, content text);
 		create publication dbz_publication for all tables`)
-	s.exec(`select pg_create_logical_replication_slot($1, 'pgoutput')`, s.slot)
 	stream.Name = "SHOP"
-	stream.Subjects = []string{"outbox.event.>"}
+	stream.Subjects = []string{debezium.Subjects}
 	_, err := s.js.CreateStream(t.Context(), stream)
 	s.must(err)
-	s.stopRouter = s.startRouter(s.slot)
+	s.startRouter()
 	s.resumeWriter()
 	return s
+}
+
+// startRouter starts Debezium without stored offsets. It has the manual's settings, and the JSON converter without schemas.
+func (s *routedShop) startRouter() {
+	s.Helper()
+	installation, err := debezium.Install(s.Context(), s.Logf)
+	s.must(err)
+	settings := regexp.MustCompile(`(?m)^ *debezium\.source\.\S+$`).FindAllString(s.readExample("../docs/debezium.md"), -1)
+	cmd, err := installation.Command(debezium.Connector{
+		Dir: s.TempDir(), PostgresURL: s.url, NATSURL: s.nats.URL(), Table: "public.outboxevent", Slot: "debezium", Publication: "dbz_publication",
+		Properties: append(settings, "debezium.format.schemas.enable=false"),
+	})
+	s.must(err)
+	s.router = testenv.StartCommand(s, cmd)
+	s.router.WaitLog("Processing messages")
+}
+
+func (s *routedShop) stopRouter() {
+	s.Helper()
+	if strings.Contains(s.router.Logs(), " ERROR ") {
+		s.Fatal("Debezium has logged an error")
+	}
+	if code := s.router.Terminate(); code != debezium.StopCode {
+		s.Fatalf("Debezium has ended with exit code %d", code)
+	}
 }
 
 func (s *routedShop) resumeWriter() {
@@ -90,6 +116,9 @@ func (s *routedShop) awaitRouterMessage(sql string) {
 				return true
 			}
 		}
+		if !s.router.Running() {
+			s.Fatal("Debezium has ended")
+		}
 		return s.Failed()
 	})
 }
@@ -120,7 +149,7 @@ func (s *routedShop) goBack(relay *testenv.Relay, env map[string]string) {
 	s.awaitTraffic()
 	slot := env["OUTBOX_SLOT"]
 	s.runScript("set role " + slot + ";" + strings.Replace(s.readManualSQL("## Going back"), "outbox_relay", slot, 1))
-	s.stopRouter = s.startRouter(s.slot)
+	s.startRouter()
 	env["OUTBOX_POSTGRES_URL"] = s.url
 	s.command(env, "drop", slot)
 	s.awaitTraffic()
@@ -152,7 +181,7 @@ func (s *routedShop) countRepeats(newStream ...*jetstream.RawStreamMsg) (repeats
 	copies := map[string]int{}
 	for _, m := range s.readStream("SHOP") {
 		copies[s.decodeID(m)+m.Subject+string(m.Data)]++
-		if m.Header.Get("Outbox-Position") != "" && m.Header.Get(runIDHeader) != "" {
+		if m.Header.Get("Outbox-Position") != "" && m.Header.Get("__debezium.context.runId") != "" {
 			s.Fatal("the relay sends Debezium's run id")
 		}
 	}
@@ -175,9 +204,16 @@ func (s *routedShop) countRepeats(newStream ...*jetstream.RawStreamMsg) (repeats
 	return repeats
 }
 
+func encodeAsJSON(text []byte) string {
+	if text == nil {
+		return "null"
+	}
+	encoded, _ := json.Marshal(string(text))
+	return string(encoded)
+}
+
 // The table is always empty, so only a slot can deliver its events.
 func TestSwitchingFromDebeziumWithAPauseAndBack(t *testing.T) {
-	testenv.Full(t)
 	s := setupRouted(t, jetstream.StreamConfig{Retention: jetstream.WorkQueuePolicy}, true)
 	env := s.prepare("Debezium seems to publish this table")
 	s.stopWriter()
@@ -196,7 +232,6 @@ func TestSwitchingFromDebeziumWithAPauseAndBack(t *testing.T) {
 }
 
 func TestSwitchingFromDebeziumWithoutAPauseAndBack(t *testing.T) {
-	testenv.CI(t)
 	s := setupRouted(t, jetstream.StreamConfig{Storage: jetstream.MemoryStorage}, false)
 	env := s.prepare(verdictSame, "OUTBOX_STREAM_MODE=any")
 	before := s.count(`select count(*) from written`)
@@ -212,7 +247,6 @@ func TestSwitchingFromDebeziumWithoutAPauseAndBack(t *testing.T) {
 }
 
 func TestSwitchingFromDebeziumToANewStream(t *testing.T) {
-	testenv.Full(t)
 	s := setupRouted(t, jetstream.StreamConfig{}, false)
 	env := s.initializeSaying("Debezium seems to publish this table")
 	s.migrateForOwnRole(env)

@@ -49,11 +49,17 @@ func StartProgram(tb testing.TB, pkg string, env map[string]string, args ...stri
 // StartBinary starts the program at that path, likewise.
 func StartBinary(tb testing.TB, binary string, env map[string]string, args ...string) *Process {
 	tb.Helper()
-	testProcessCPU.include(tb)
-	r := &Process{tb: tb}
 	cmd := exec.Command(binary, args...)
 	cmd.Dir = tb.TempDir()
 	cmd.Env = relayEnv(env)
+	return StartCommand(tb, cmd)
+}
+
+// StartCommand starts a command, and keeps its output. The process is killed at the end of the test.
+func StartCommand(tb testing.TB, cmd *exec.Cmd) *Process {
+	tb.Helper()
+	testProcessCPU.include(tb)
+	r := &Process{tb: tb}
 	cmd.Stdout, cmd.Stderr = &r.logs, &r.logs
 	var err error
 	if r.process, err = child.Start(cmd, syscall.SIGKILL); err != nil {
@@ -66,7 +72,7 @@ func StartBinary(tb testing.TB, binary string, env map[string]string, args ...st
 		r.Kill()
 		chargeCPU(tb, r.process.CPU())
 		if tb.Failed() {
-			tb.Logf("output of %s (process %d):\n%s", filepath.Base(binary), r.Pid(), r.Logs())
+			tb.Logf("output of %s (process %d):\n%s", filepath.Base(cmd.Path), r.Pid(), r.Logs())
 		}
 	})
 	return r
