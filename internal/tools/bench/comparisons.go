@@ -20,6 +20,7 @@ var comparisons = []comparison{
 	{"poller on a backlog", backlogColumns, (*servers).compareBacklogs},
 	{"poller at steady rates", steadyColumns, (*servers).compareSteady},
 	{"floor of a backlog", floorColumns, (*servers).compareFloors},
+	{"fast ingest", fastIngestColumns, (*servers).compareFastIngest},
 	{"Debezium", debeziumColumns, (*servers).compareWithDebezium},
 	{"cost at steady rates", steadyCostColumns, (*servers).compareSteadyCosts},
 	{"wait", waitColumns, (*servers).compareWaits},

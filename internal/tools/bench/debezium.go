@@ -15,7 +15,7 @@ import (
 )
 
 // warmUpBacklogs is the number of backlogs that each program publishes before the measured one. The JVM compiles its code meanwhile.
-const warmUpBacklogs = 3
+const warmUpBacklogs = 4
 
 var debeziumColumns = []string{"next to Debezium", "the relay", "Debezium, tuned", "Debezium, defaults"}
 

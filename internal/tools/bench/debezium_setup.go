@@ -25,9 +25,7 @@ type debeziumTuning struct {
 var tunedDebezium = debeziumTuning{
 	properties: []string{
 		"debezium.source.poll.interval.ms=1",
-		"debezium.source.max.batch.size=4096",
-		"debezium.source.max.queue.size=16384",
-		"debezium.source.record.processing.threads=1",
+		"debezium.source.record.processing.threads=2",
 		"debezium.source.offset.flush.interval.ms=1000",
 		"debezium.source.extended.headers.enabled=false",
 		"debezium.source.statistics.metrics.enabled=false",
@@ -35,7 +33,7 @@ var tunedDebezium = debeziumTuning{
 		"debezium.format.key=simplestring",
 		"debezium.format.header.schemas.enable=false",
 	},
-	jvmOptions: []string{"-XX:+UseParallelGC", "-Xms512m", "-Xmx512m"},
+	jvmOptions: []string{"-XX:+UseParallelGC", "-Xms1g", "-Xmx1g", "-XX:+UseCompactObjectHeaders", "-XX:+UseTransparentHugePages"},
 }
 
 // routedRelaySettings make the relay read the router's table, and leave its rows unchanged.

@@ -35,6 +35,8 @@ type floor struct {
 	Headers                    bool   // a message has the relay's default headers; otherwise only its id
 	// ReadsRows makes the floor read each row before publishing it, as OUTBOX_FOLLOW=rows does.
 	ReadsRows bool
+	// FastIngest sends the backlog as one fast-ingest batch, in which NATS answers only once for many messages.
+	FastIngest bool
 	// Certificate is the file by which it trusts a NATS server with TLS.
 	Certificate string
 }
@@ -151,11 +153,11 @@ func (f floor) publishRows(ctx context.Context, pages <-chan []string, out *floo
 	return nil
 }
 
-// countAcks moves one id from sent to stored for each ack.
+// countAcks moves the id of each acknowledged message from sent to stored.
 func (f floor) countAcks(broker *bufio.Reader, sent <-chan string, stored chan<- []string) error {
 	defer close(stored)
 	var ids []string
-	for left := f.Events; left > 0; {
+	for done := 0; done < f.Events; {
 		line, err := broker.ReadSlice('\n')
 		switch {
 		case err != nil:
@@ -165,11 +167,19 @@ func (f floor) countAcks(broker *bufio.Reader, sent <-chan string, stored chan<-
 		case line[0] != '{':
 			continue
 		}
-		ids = append(ids, <-sent)
-		left--
-		if len(ids) == floorBatch || left == 0 {
-			stored <- ids
-			ids = nil
+		acked := done + 1
+		if f.FastIngest {
+			if acked, err = parseBatchAck(line); err != nil {
+				return err
+			}
+		}
+		for done < acked {
+			ids = append(ids, <-sent)
+			done++
+			if len(ids) == floorBatch || done == f.Events {
+				stored <- ids
+				ids = nil
+			}
 		}
 	}
 	return nil

@@ -6,6 +6,8 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"encoding/json"
+	"fmt"
 	"net"
 	"strconv"
 	"strings"
@@ -30,6 +32,8 @@ type floorWriter struct {
 	broker        *bufio.Writer
 	hasAllHeaders bool
 	hasVersion    bool
+	// batchSize is the number of messages in the fast-ingest batch, or 0 if there is none.
+	batchSize int64
 	// sent gets the id of each message. Its capacity limits the messages without an ack.
 	sent chan<- string
 	// sequence is the stream sequence of the last message written.
@@ -39,7 +43,10 @@ type floorWriter struct {
 
 func newFloorWriter(broker net.Conn, f floor, sent chan<- string) *floorWriter {
 	w := &floorWriter{broker: bufio.NewWriterSize(broker, 64<<10), hasAllHeaders: f.Headers, hasVersion: f.ReadsRows, sent: sent}
-	_, _ = w.broker.WriteString("CONNECT {\"verbose\":false,\"headers\":true}\r\nSUB ack 1\r\n")
+	if f.FastIngest {
+		w.batchSize = int64(f.Events)
+	}
+	_, _ = w.broker.WriteString("CONNECT {\"verbose\":false,\"headers\":true}\r\nSUB ack 1\r\nSUB ack.> 2\r\n")
 	return w
 }
 
@@ -50,13 +57,49 @@ func (w *floorWriter) publish(ctx context.Context, id, payload []byte) error {
 		return context.Cause(ctx)
 	}
 	w.headers = w.appendHeaders(w.headers[:0], id)
-	w.line = append(w.line[:0], "HPUB events.order.created ack "...)
+	w.line = append(w.line[:0], "HPUB events.order.created "...)
+	w.line = append(w.appendReplySubject(w.line), ' ')
 	w.line = append(strconv.AppendInt(w.line, int64(len(w.headers)), 10), ' ')
 	w.line = append(strconv.AppendInt(w.line, int64(len(w.headers)+len(payload)), 10), "\r\n"...)
 	w.line = append(append(append(w.line, w.headers...), payload...), "\r\n"...)
 	_, _ = w.broker.Write(w.line)
 	w.sequence++
 	return nil
+}
+
+// appendReplySubject appends the subject for the next message's answer. In a fast-ingest batch, it also names the batch, asks for
+// an answer after 500 messages, and says where the message stands in the batch.
+// Source: getFastBatch in nats-server, server/stream.go.
+func (w *floorWriter) appendReplySubject(dst []byte) []byte {
+	if w.batchSize == 0 {
+		return append(dst, "ack"...)
+	}
+	number := w.sequence + 1
+	dst = strconv.AppendInt(append(dst, "ack.backlog.500.fail."...), number, 10)
+	switch number {
+	case 1:
+		return append(dst, ".0.$FI"...) // begin
+	case w.batchSize:
+		return append(dst, ".2.$FI"...) // end
+	default:
+		return append(dst, ".1.$FI"...) // continue
+	}
+}
+
+// parseBatchAck returns how many messages of a fast-ingest batch an answer acknowledges, counted from the batch's beginning.
+func parseBatchAck(answer []byte) (int, error) {
+	var ack struct {
+		Type  string          `json:"type"`
+		Seq   int             `json:"seq"`
+		Error json.RawMessage `json:"error"`
+	}
+	if err := json.Unmarshal(answer, &ack); err != nil {
+		return 0, err
+	}
+	if ack.Error != nil || ack.Type == "gap" {
+		return 0, fmt.Errorf("NATS answers %s", answer)
+	}
+	return ack.Seq, nil
 }
 
 // fixedHeaders stand for those of the relay's headers that cost a publisher little. NATS stores as many bytes for them.

@@ -19,9 +19,10 @@ import (
 )
 
 const (
-	relayProgram     = "the relay"
-	floorProgram     = "the floor"
-	bareFloorProgram = "the floor with only an id header"
+	relayProgram           = "the relay"
+	floorProgram           = "the floor"
+	bareFloorProgram       = "the floor with only an id header"
+	fastIngestFloorProgram = "the floor with a fast-ingest batch"
 )
 
 // contender is a program, and the table that it publishes.
@@ -47,7 +48,7 @@ var floorColumns = []string{"a backlog, marked", "events/s", "ratio to the polle
 func (s *servers) compareFloors(ctx context.Context, p plan, round int, sheet *measure.Sheet) error {
 	runs := make([]drained, len(contenders))
 	for i := range measure.Turns(len(contenders), round) {
-		err := s.withContender(ctx, contenders[i], p.backlog, func(pub publisher) (err error) {
+		err := s.withContender(ctx, contenders[i], p.backlog, 1, func(pub publisher) (err error) {
 			if err = (measure.Backlog{Events: p.backlog, PerTransaction: base.PerTransaction}).Write(ctx, pub.db); err == nil {
 				runs[i], err = pub.measureDraining(ctx, p.backlog)
 			}
@@ -68,11 +69,11 @@ func (s *servers) compareFloors(ctx context.Context, p plan, round int, sheet *m
 }
 
 // withContender is withPublisher for a contender that will have a backlog of so many events. Its table has ten times as many published rows.
-func (s *servers) withContender(ctx context.Context, c contender, events int, use func(publisher) error) (err error) {
+func (s *servers) withContender(ctx context.Context, c contender, events, replicas int, use func(publisher) error) (err error) {
 	if c.program == pollerMode {
-		return s.withPublisher(ctx, pollerMode, 10*events, 1, use)
+		return s.withPublisher(ctx, pollerMode, 10*events, replicas, use)
 	}
-	b, err := s.startBroker(ctx, 1, nil)
+	b, err := s.startBroker(ctx, replicas, nil)
 	if err != nil {
 		return err
 	}
@@ -82,6 +83,7 @@ func (s *servers) withContender(ctx context.Context, c contender, events int, us
 	w.OwnID = c.ownID
 	w.History = 10 * events
 	w.Events = events
+	w.Replicas = replicas
 	d, err := s.newDatabase(ctx, w)
 	if err != nil {
 		return err
@@ -91,7 +93,8 @@ func (s *servers) withContender(ctx context.Context, c contender, events int, us
 	if c.program == relayProgram {
 		p, err = s.newRelayPublisher(ctx, d, b, w.settings())
 	} else {
-		p, err = newFloorPublisher(ctx, d, b, floor{IDType: cmp.Or(c.ownID, "text"), Events: events, Headers: c.program == floorProgram})
+		f := floor{IDType: cmp.Or(c.ownID, "text"), Events: events, Headers: c.program != bareFloorProgram, FastIngest: c.program == fastIngestFloorProgram}
+		p, err = newFloorPublisher(ctx, d, b, f)
 	}
 	if err != nil {
 		return err
@@ -123,7 +126,7 @@ func newFloorPublisher(ctx context.Context, d *measure.Database, b *broker, f fl
 	f.Slot = d.Slot("floor")
 	f.NATSURL = b.url()
 	p := publisher{db: d, broker: b, recorded: `select last_value >= $1 from marked`, start: f.start}
-	_, err := b.js.CreateStream(ctx, jetstream.StreamConfig{Name: stream, Subjects: []string{"events.>"}, Replicas: len(b.nodes)})
+	_, err := b.js.CreateStream(ctx, jetstream.StreamConfig{Name: stream, Subjects: []string{"events.>"}, Replicas: len(b.nodes), AllowBatchPublish: f.FastIngest})
 	return p, errors.Join(err, postgres.Each(ctx, d.SQL, `create sequence marked`), d.CreateSlot(ctx, "floor"))
 }
 
