@@ -33,7 +33,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: outbox-relay, app.kubernetes.io/component: relay}
       containers:
         - name: outbox-relay
-          image: outbox-relay:1.2.0
+          image: outbox-relay:1.3.0
           env:
             - {name: OUTBOX_POSTGRES_URL_FILE, value: /etc/outbox-relay/postgres-url}
             - {name: OUTBOX_NATS_URL, value: "nats://nats:4222"}

@@ -20,7 +20,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: migrate
-          image: outbox-relay:1.2.0
+          image: outbox-relay:1.3.0
           args: [migrate, --grant-relay=relay] # the role in the relay's URL; --grant-writer=ROLE is for the application
           env:
             - {name: OUTBOX_POSTGRES_URL_FILE, value: /etc/outbox-relay/postgres-url}

@@ -25,7 +25,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: outbox-relay
-          image: outbox-relay:1.2.0
+          image: outbox-relay:1.3.0
           restartPolicy: Always
           env:
             - {name: OUTBOX_POSTGRES_URL_FILE, value: /etc/outbox-relay/postgres-url}
