@@ -13,7 +13,7 @@ import (
 
 const commandsIntroduction = "# Commands\n\n" +
 	"<!-- Generated from the program's help by: go test ./internal/test/repo -update -->\n\n" +
-	"This page has the text of `outbox-relay help`. [Everyday operation](operating.md#commands) says where to run a command, and as which role.\n" +
+	"`outbox-relay help COMMAND` prints the same, with more examples. [Everyday operation](operating.md#commands) says where to run a command, and as which role.\n" +
 	"[Variables](configuration.md) lists the settings.\n\n"
 
 var (
@@ -55,11 +55,16 @@ func formatCommandsPage(t *testing.T) string {
 			t.Fatalf("the help of %s lacks its usage or its examples", name)
 		}
 		index = append(index, fmt.Sprintf("[`%s`](#%[1]s)", name))
-		fmt.Fprintf(&entries, "\n## %s\n\nUsage: `%s`\n\n%s\n", name, help[1], formatDescription(help[2]))
+		fmt.Fprintf(&entries, "\n## %s\n\n", name)
+		if help[1] != name {
+			fmt.Fprintf(&entries, "Usage: `%s`\n\n", help[1])
+		}
+		fmt.Fprintln(&entries, formatDescription(help[2]))
 		if flags := continuation.ReplaceAllString(help[3], " "); flags != "" {
 			fmt.Fprintln(&entries, flagRow.ReplaceAllString(flags, "- `$1`: "))
 		}
-		fmt.Fprintf(&entries, "\n```sh\n%s```\n", indentation.ReplaceAllString(help[5], ""))
+		example, _, _ := strings.Cut(indentation.ReplaceAllString(help[5], ""), "\n")
+		fmt.Fprintf(&entries, "\n```sh\n%s\n```\n", example)
 		sharedNotes = help[4]
 	}
 	return commandsIntroduction + sharedNotes + "\n" + strings.Join(index, ", ") + "\n" + entries.String()

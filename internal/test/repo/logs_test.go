@@ -2,12 +2,10 @@ package repo
 
 import (
 	"flag"
-	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -16,31 +14,25 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the generated parts of docs/commands.md, logs.md and problems.md")
+var update = flag.Bool("update", false, "write the generated parts of docs/commands.md and problems.md")
 
-// levels are the methods that log, by how bad what they tell is.
+// levels are the methods of a logger.
 var levels = []string{"Error", "Warn", "Info", "Debug"}
 
-// causes are the methods of a repeat.Cause, and the levels at which they log.
-var causes = map[string]string{"Fault": "Error", "Again": "Warn", "Mention": "Info", "Over": "Info", "Lapse": "Info"}
+// causes are the methods of a repeat.Cause that log.
+var causes = []string{"Fault", "Again", "Mention", "Over", "Lapse"}
 
 // logLine is a call that logs.
 type logLine struct {
-	level, message string
-	fields         []string
-	where          string
-	isUnlisted     bool // it is about a problem, or ends a fault
-}
-
-func (l logLine) row() string {
-	return strings.TrimSuffix(fmt.Sprintf("- %s (`%s`)", l.message, strings.Join(l.fields, "`, `")), " (``)")
+	fields []string
+	where  string
 }
 
 var foldersWithoutRelayLogs = []string{
 	"demo", "examples", "inbox", "internal/base", "internal/cli/detect", "internal/cli/dev", "internal/problem", "internal/test", "internal/tools",
 }
 
-// logLines are all calls of the relay that log, the worst first, then by message.
+// logLines returns all calls of the relay that log.
 func logLines(t *testing.T) []logLine {
 	t.Helper()
 	var lines []logLine
@@ -71,14 +63,7 @@ func logLines(t *testing.T) []logLine {
 	if err != nil {
 		t.Fatal(err)
 	}
-	lines = append(lines, boardLines(t)...)
-	slices.SortFunc(lines, func(a, b logLine) int {
-		if a.level != b.level {
-			return slices.Index(levels, a.level) - slices.Index(levels, b.level)
-		}
-		return strings.Compare(a.row(), b.row())
-	})
-	return lines
+	return append(lines, boardLine)
 }
 
 // readLog reads a call of a method of a *slog.Logger: that of a variable or field
@@ -89,21 +74,17 @@ func readLog(t *testing.T, set *token.FileSet, call *ast.CallExpr) (line logLine
 	if !ok {
 		return line, false
 	}
-	line = logLine{level: method.Sel.Name, where: set.Position(call.Pos()).String()}
+	line = logLine{where: set.Position(call.Pos()).String()}
 	if kind := raisedKind(t, call); kind != nil {
-		line = lineOf(kind, readFields(t, line.where, call.Args[2:]))
+		line.fields = readFields(t, line.where, call.Args[2:])
 		return line, !kind.LoggedElsewhere
 	}
-	repeated := causes[method.Sel.Name]
-	switch {
-	case repeated != "" && len(call.Args) > 0:
-		line.level = repeated
-	case !slices.Contains(levels, method.Sel.Name) || !isLogger(method.X):
+	isCause := slices.Contains(causes, method.Sel.Name) && len(call.Args) > 0
+	isLog := slices.Contains(levels, method.Sel.Name) && isLogger(method.X)
+	if !isCause && !isLog {
 		return line, false
 	}
-	line.isUnlisted = method.Sel.Name == "Over" || method.Sel.Name == "Lapse"
-	line.message, ok = text(call.Args[0])
-	if !ok || call.Ellipsis.IsValid() {
+	if _, ok := text(call.Args[0]); !ok || call.Ellipsis.IsValid() {
 		t.Fatalf("%s: a message is a literal", line.where)
 	}
 	line.fields = readFields(t, line.where, call.Args[1:])
@@ -141,32 +122,9 @@ func text(x ast.Expr) (string, bool) {
 	return s, err == nil
 }
 
-// messagesTable lists the messages and their fields by level.
-func messagesTable(lines []logLine) string {
-	var table strings.Builder
-	var merged []logLine
-	for _, line := range lines {
-		switch i := slices.IndexFunc(merged, func(m logLine) bool { return m.level == line.level && m.message == line.message }); {
-		case line.isUnlisted:
-		case i < 0:
-			merged = append(merged, line)
-		default:
-			merged[i].fields = slices.Compact(slices.Sorted(slices.Values(slices.Concat(merged[i].fields, line.fields))))
-		}
-	}
-	for i, line := range merged {
-		if i == 0 || line.level != merged[i-1].level {
-			fmt.Fprintf(&table, "\n### Level %s\n\n", strings.ToLower(line.level))
-		}
-		fmt.Fprintln(&table, line.row())
-	}
-	return table.String()
-}
-
-// docs/logs.md has each line that the relay can log, and each field. After a change:
-// go test ./internal/test/repo -run TestLogsPage -update
+// docs/logs.md explains each field that the relay can log.
 func TestLogsPage(t *testing.T) {
-	const page, begin = "docs/logs.md", "## Messages\n"
+	const page = "docs/logs.md"
 	lines := logLines(t)
 	always := []string{"time", "level", "msg", "count", "duration"}
 	used := slices.Clone(always)
@@ -178,22 +136,8 @@ func TestLogsPage(t *testing.T) {
 			}
 		}
 	}
-	about, messages, found := strings.Cut(readFile(t, page), begin)
-	if !found {
-		t.Fatalf("%s has no table of messages", page)
-	}
-	want := messagesTable(lines)
-	if *update {
-		if err := os.WriteFile(page, []byte(about+begin+want), 0o644); err != nil {
-			t.Fatal(err)
-		}
-		messages = want
-	}
-	if messages != want {
-		t.Errorf("%s does not have the lines that are logged (-update writes them):\n%s", page, want)
-	}
 	explained := slices.Clone(always)
-	for _, fields := range regexp.MustCompile("(?m)^- (`[a-z_`, ]+`):").FindAllStringSubmatch(about, -1) {
+	for _, fields := range regexp.MustCompile("(?m)^- (`[a-z_`, ]+`):").FindAllStringSubmatch(readFile(t, page), -1) {
 		explained = append(explained, strings.Split(strings.Trim(fields[1], "`"), "`, `")...)
 	}
 	for _, field := range used {

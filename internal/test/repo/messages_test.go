@@ -11,15 +11,30 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"outbox-relay/internal/problem"
 )
 
-// Every warning and error that lacks a remedy of its own has its entry in docs/errors.md or docs/problems.md, where it can
-// be found by a part of its text that is always the same.
+// Every warning and error that lacks a remedy of its own is the message of a problem, or has its entry in docs/errors.md.
+// The page quotes a part of its text that is always the same: all of that part, or at least four words.
 func TestErrorsAreExplained(t *testing.T) {
-	page := strings.Join(strings.Fields(readFile(t, "docs/errors.md")+readFile(t, "docs/problems.md")), " ")
+	page := readFile(t, "docs/errors.md")
+	explained := strings.Join(strings.Fields(page), " ")
+	for _, kind := range problem.Kinds {
+		explained += "\n" + kind.Message
+	}
+	var excerpts []string
+	for _, quoted := range codeSpan.FindAllString(page, -1) {
+		for part := range strings.SplitSeq(quoted, "…") {
+			if len(strings.Fields(strings.Trim(part, "`"))) >= 4 {
+				excerpts = append(excerpts, strings.Trim(part, "` ,"))
+			}
+		}
+	}
 	said := utterances(t)
 	for _, text := range slices.Sorted(maps.Keys(said)) {
-		if !strings.Contains(page, text) {
+		hasExcerpt := slices.ContainsFunc(excerpts, func(excerpt string) bool { return strings.Contains(text, excerpt) })
+		if !hasExcerpt && !strings.Contains(explained, text) {
 			t.Errorf("docs/errors.md does not explain %q (%s)", text, said[text])
 		}
 	}

@@ -31,63 +31,60 @@ func raisedKind(t *testing.T, call *ast.CallExpr) *problem.Kind {
 	return kindOf(t, call.Args[0].(*ast.SelectorExpr).Sel.Name)
 }
 
-// lineOf returns the line that the board logs for a problem.
-func lineOf(k *problem.Kind, fields []string) logLine {
-	line := logLine{level: "Warn", message: k.Message, fields: fields, where: k.Name, isUnlisted: true}
-	if k.Level != nil {
-		name := k.Level.Level().String()
-		line.level = name[:1] + strings.ToLower(name[1:])
-	}
-	if !slices.Contains(fields, "remedy") {
-		line.fields = append(fields, "remedy")
-	}
-	return line
+// boardLine has the fields that the board adds to those of a call of Raise.
+var boardLine = logLine{fields: []string{"reason", "remedy"}, where: "the board"}
+
+// unclearKinds are the kinds whose names don't say what they mean, so the manual quotes their messages.
+var unclearKinds = []string{
+	"invisible", "unrecorded", "start_refused", "stream_mismatch", "not_advancing", "stream_gap", "rows_differ", "subject_unserved",
+	"outbox_unread", "rows_gone", "standby_names", "guard_failed", "read_only", "other_marks", "table_unavailable", "consumer_unmatched",
 }
 
-// boardLines returns the lines of the board that no call of Raise shows: those of a survey, and the ends of problems.
-func boardLines(t *testing.T) (lines []logLine) {
-	t.Helper()
-	declaration := regexp.MustCompile(`Kind: problem\.(\w+), Scope: EachSurvey|Scope: EachSurvey, Kind: problem\.(\w+)`)
-	for _, surveyed := range declaration.FindAllStringSubmatch(sources(t, "internal/ops/checks"), -1) {
-		lines = append(lines, lineOf(kindOf(t, surveyed[1]+surveyed[2]), []string{"reason"}))
-	}
-	if lines == nil {
-		t.Fatal("no kind is surveyed")
-	}
+// formatKinds lists the names of the kinds by effect, and then those at which the command wait fails.
+func formatKinds() string {
+	var effects []problem.Effect
+	var endWait []string
+	names := map[problem.Effect][]string{}
+	messages := map[problem.Effect]string{}
 	for _, k := range problem.Kinds {
-		if k.Ended != "" {
-			lines = append(lines, logLine{level: "Info", message: k.Ended, isUnlisted: true})
+		name := "`" + k.Name + "`"
+		if !slices.Contains(effects, k.Effect) {
+			effects = append(effects, k.Effect)
+		}
+		if slices.Contains(unclearKinds, k.Name) {
+			messages[k.Effect] += fmt.Sprintf("- %s: %s\n", name, k.Message)
+		} else {
+			names[k.Effect] = append(names[k.Effect], name)
+		}
+		if k.EndsWait {
+			endWait = append(endWait, name)
 		}
 	}
-	return append(lines, lineOf(problem.NotChecked, []string{"reason"}))
+	var list strings.Builder
+	fmt.Fprintf(&list, "\nThese are the values of `kind` in the metric and in `status --json`. `wait` fails at %s.\n", strings.Join(endWait, ", "))
+	for _, effect := range effects {
+		fmt.Fprintf(&list, "\n### %s\n\n%s\n", effect, strings.Join(names[effect], ", "))
+		if messages[effect] != "" {
+			fmt.Fprintf(&list, "\n%s", messages[effect])
+		}
+	}
+	return list.String()
 }
 
-// docs/problems.md has each kind with its message. The program prints the remedy with each problem. After a change:
+// docs/problems.md names each kind. The program prints the message and the remedy with each problem. After a change:
 // go test ./internal/test/repo -run TestProblemsPage -update
 func TestProblemsPage(t *testing.T) {
 	const (
 		page  = "docs/problems.md"
 		begin = "## Kinds\n"
 	)
-	var want strings.Builder
-	var effect problem.Effect
-	for _, k := range problem.Kinds {
-		if k.Effect != effect {
-			effect = k.Effect
-			fmt.Fprintf(&want, "\n### %s\n\n", effect)
-		}
-		message := k.Message
-		if k.EndsWait {
-			message += " (`wait` fails)"
-		}
-		fmt.Fprintf(&want, "- `%s`: %s\n", k.Name, message)
-	}
+	want := formatKinds()
 	about, kinds, _ := strings.Cut(readFile(t, page), begin)
 	if *update {
-		if err := os.WriteFile(page, []byte(about+begin+want.String()), 0o644); err != nil {
+		if err := os.WriteFile(page, []byte(about+begin+want), 0o644); err != nil {
 			t.Fatal(err)
 		}
-	} else if kinds != want.String() {
-		t.Errorf("%s does not have the declared kinds (-update writes them):\n%s", page, &want)
+	} else if kinds != want {
+		t.Errorf("%s does not have the declared kinds (-update writes them):\n%s", page, want)
 	}
 }
