@@ -6,8 +6,9 @@
 //
 // # Holds
 //
-// outbox_relay_holds lists each parked event with a digest of its table and aggregate, in the order of parking (holds.go). For an
-// event of a held aggregate, the pipeline asks Postgres, whose rows decide: a deleted or published row holds nothing.
+// outbox_relay_holds lists each parked event with a digest of its table and aggregate, in the order of parking (holds.go). An
+// aggregate's first entry holds the others, its followers. The pipeline knows the held aggregates, so an event of another one costs no
+// query. For an event of a held aggregate, it asks Postgres, whose rows decide: a deleted or published row holds nothing.
 //
 // An event is listed before any later one is sent. So after a crash, matching knows which events were left out, and followers need no
 // barrier of their own.

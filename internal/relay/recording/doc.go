@@ -15,7 +15,7 @@
 // while an event waits at the gate.
 //
 // Every 5 s, the recorder's connection reads Postgres's clock and the end of flushed WAL. From these probes, package lateness dates
-// unread WAL, and the commits of unacknowledged events.
+// unread WAL, and the commits of unacknowledged events. The clocks of Postgres and the relay needn't agree.
 //
 // # Locks
 //

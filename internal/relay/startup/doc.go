@@ -23,6 +23,12 @@
 // If Postgres repeatedly fails to send a transaction, the relay moves the slot past that commit, and backfills. It doesn't do so while
 // the stream may have messages from beyond that place: see endpoints.SlotFailures.
 //
+// # Lost messages
+//
+// A recent message that is missing below the stream's end is lost only if the server has restarted, and retention can't explain it
+// (missing.go of package recovery). Otherwise it was deleted on purpose. If the stream has unrecorded events, a session records them
+// before the refill, and sends nothing (loss.go). The same holds for events that a former relay stores just after the refill was recorded.
+//
 // # Messages that belong to no event
 //
 // Normally, one statement marks a row and moves the checkpoint. But a start can find a message that belongs to no event of the slot,
