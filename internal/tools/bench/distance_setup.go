@@ -104,6 +104,9 @@ func (p publisher) withProxies(ctx context.Context, roundTrip time.Duration, use
 
 // findLeaderURL returns the URL of the server that leads the stream.
 func (b *broker) findLeaderURL(ctx context.Context) (string, error) {
+	if len(b.urls) == 1 {
+		return b.urls[0], nil
+	}
 	events, err := b.js.Stream(ctx, stream)
 	if err != nil {
 		return "", err

@@ -120,14 +120,19 @@ func (s *servers) withRowFloor(ctx context.Context, f follower, use func(publish
 	})
 }
 
-// newFloorPublisher makes the floor's slot and stream. It fills in where they are.
-func newFloorPublisher(ctx context.Context, d *measure.Database, b *broker, f floor) (publisher, error) {
+// newFloorPublisher makes the floor's slot and stream. It fills in where they are. On a cluster, the floor connects to the stream's leader.
+func newFloorPublisher(ctx context.Context, d *measure.Database, b *broker, f floor) (p publisher, err error) {
+	config := jetstream.StreamConfig{Name: stream, Subjects: []string{"events.>"}, Replicas: len(b.nodes), AllowBatchPublish: f.FastIngest}
+	if _, err := b.js.CreateStream(ctx, config); err != nil {
+		return p, err
+	}
 	f.PostgresURL = d.URL
 	f.Slot = d.Slot("floor")
-	f.NATSURL = b.url()
-	p := publisher{db: d, broker: b, recorded: `select last_value >= $1 from marked`, start: f.start}
-	_, err := b.js.CreateStream(ctx, jetstream.StreamConfig{Name: stream, Subjects: []string{"events.>"}, Replicas: len(b.nodes), AllowBatchPublish: f.FastIngest})
-	return p, errors.Join(err, postgres.Each(ctx, d.SQL, `create sequence marked`), d.CreateSlot(ctx, "floor"))
+	if f.NATSURL, err = b.findLeaderURL(ctx); err != nil {
+		return p, err
+	}
+	p = publisher{db: d, broker: b, recorded: `select last_value >= $1 from marked`, start: f.start}
+	return p, errors.Join(postgres.Each(ctx, d.SQL, `create sequence marked`), d.CreateSlot(ctx, "floor"))
 }
 
 // start runs the floor in a process of its own, as the relay and the poller have one.
