@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"outbox-relay/internal/config"
 )
@@ -24,6 +25,10 @@ func newParkCommand(std streams) *cobra.Command {
 			}
 			var flags []string
 			reason, flags = splitReason(args[1:])
+			// Somebody who asks for help must not park the event with that word as its reason.
+			if len(reason) == 1 && (reason[0] == "--help" || reason[0] == "-h") {
+				return pflag.ErrHelp
+			}
 			return cmd.Flags().Parse(flags)
 		},
 		RunE: func(_ *cobra.Command, args []string) error {
