@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/sink/route"
@@ -61,7 +62,10 @@ func (c Consumer) DeliveryOf(m *Message, subjects *SubjectCounts) Delivery {
 	case m.Sequence > delivered:
 		d.State = "waiting"
 		d.Behind = min(m.Sequence-delivered, max(c.Pending, 1)) - 1 + uint64(c.Unacknowledged)
-		d.Text = fmt.Sprintf("waiting behind at most %d messages", d.Behind)
+		d.Text = "waiting behind no other message"
+		if d.Behind > 0 {
+			d.Text = "waiting behind at most " + english.Plural(int(d.Behind), "message", "")
+		}
 	case c.mayStartAfter(m):
 		d.State = "passed"
 		d.Text = "passed: the consumer may have started after this message"
