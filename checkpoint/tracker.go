@@ -1,20 +1,3 @@
-// Package checkpoint keeps the durable record of how far the stream has followed the outbox. It owns the
-// checkpoint's position and the tables that move with it: history, batches, backlog, leftovers, recent, lost and holds. The packages
-// provenance, tableset and skipped own the other records; docs/internals.md lists the writers of each table.
-//
-// It promises that checkpoint and rows never contradict each other. One statement moves the checkpoint and
-// writes what became of the events up to there, and it does nothing if another relay has claimed the
-// checkpoint meanwhile.
-//
-//   - store.go has the life of a checkpoint: create, claim, begin, end.
-//   - advance.go has the statement that moves it, and leftovers.go the outcomes that could not be written
-//     with it.
-//   - batch.go and backlog.go record which rows of the table are being published, and history.go the older
-//     checkpoints.
-//   - recent.go lists the messages of the last minutes, and lost.go those that must be sent again.
-//   - holds.go lists each aggregate's parked events.
-//   - report.go, park.go and drop.go are for the commands of an operator.
-//   - tracker.go shares a tracker.Tracker, which decides what may be recorded, between goroutines.
 package checkpoint
 
 import (

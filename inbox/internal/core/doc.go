@@ -32,4 +32,12 @@
 //
 // To go back, the library deletes the durable consumer and creates it again. It first commits the config, so any process can finish
 // that after a crash. All changes take turns under an advisory lock, since NATS has no compare-and-swap for a config.
+//
+// # Guards in the SQL
+//
+// Each commit records its place, so NATS's acks reveal a database that has lost commits (places.sql, instances.sql). A handler
+// can't commit, which would keep the claims of a whole batch without their effects (transactions.sql).
+//
+// An ORM can report success after a rollback. So with an adapter or the SQL alone, the ack waits until pg_xact_status says that the
+// transaction has committed (adapters.sql).
 package core

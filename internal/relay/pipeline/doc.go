@@ -26,4 +26,15 @@
 //
 // After a crash, a message belongs to an event by id and position. If it is gone, it had the version of its insert, unless the session
 // has stored another in outbox_relay_changes before sending (changes.go).
+//
+// # Events that aren't inserts in the slot
+//
+//   - Backfill: the slot's exported snapshot sees exactly the rows that the slot won't deliver. Their ids are listed once, in
+//     outbox_relay_backlog. The relay also backfills after a lost slot, or a change of the publication.
+//   - Retry and replay: a signed request passes through WAL, so the relay gets it in commit order.
+//   - Sweep (sweeper.go of package housekeeping): the slot catches up first, so that no row is sent by both.
+//   - outbox_emit writes a signed logical message only if a registered slot has been fully created, since such a slot delivers every
+//     later commit. Otherwise it inserts into outbox_relay_deferred, which the relay empties and emits in one transaction.
+//
+// Rows that are read from the table are visible already, so at the commit gate they wait only for the synchronous standbys.
 package pipeline

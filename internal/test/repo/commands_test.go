@@ -13,7 +13,7 @@ import (
 
 const commandsIntroduction = "# Commands\n\n" +
 	"<!-- Generated from the program's help by: go test ./internal/test/repo -update -->\n\n" +
-	"`outbox-relay help COMMAND` prints the same, with more examples. [Everyday operation](operating.md#commands) says where to run a command, and as which role.\n" +
+	"Each command's `--help` prints the same, with more examples. [Everyday operation](operating.md#commands) says where to run a command, and as which role.\n" +
 	"[Variables](configuration.md) lists the settings.\n\n"
 
 var (
