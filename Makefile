@@ -247,12 +247,12 @@ govulncheck:
 	GOTOOLCHAIN=$$(sed -n 's/^FROM .*golang:\([0-9.]*\).*/go\1/p' Dockerfile) \
 		$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 .
 
-## bench: throughput next to the limits, latency and idling, in about an hour;
+## bench: throughput next to the limits, latency and idling, in over an hour;
 ## BENCH has more flags: BENCH="-json bench.json -svg bench.svg"
 bench:
 	$(GO) run ./internal/tools/bench $(BENCH)
 
-## bench-quick: the same, smaller and once, in some minutes
+## bench-quick: the same, smaller and once
 bench-quick:
 	$(GO) run ./internal/tools/bench -quick $(BENCH)
 

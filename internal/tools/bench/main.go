@@ -7,8 +7,8 @@
 // following rows, servers at a distance, the inbox, a bulk update of another table, latency, and an idle relay.
 // Linux only: it reads CPU times and memory from /proc.
 //
-//	go run ./internal/tools/bench                      about 50 minutes
-//	go run ./internal/tools/bench -quick               some minutes
+//	go run ./internal/tools/bench                      over an hour
+//	go run ./internal/tools/bench -quick               small backlogs, one round
 //	go run ./internal/tools/bench -only mark -rounds 9
 //	go run ./internal/tools/bench -only Debezium       downloads 780 MB once, with mvn and micromamba
 //	go run ./internal/tools/bench -only ^rows          OUTBOX_FOLLOW=rows
