@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
@@ -123,11 +124,18 @@ func describeDeadLetters(c streamview.Consumer, name string) *fault.Error {
 	return &fault.Error{What: what}
 }
 
+// nearExpiry is how soon a stuck consumer's event must expire for the remedy to advise a higher age limit. It covers a weekend.
+// Earlier, that advice would only hide how to free the consumer.
+const nearExpiry = 3 * 24 * time.Hour
+
 // addExpiry says when the stream's age limit will remove a stuck consumer's events.
 func addExpiry(f *fault.Error, c streamview.Consumer) {
+	expiry := c.Stuck.Stored.Add(c.Stuck.MaxAge)
 	f.What += fmt.Sprintf(". Its unhandled events expire at the stream's age limit of %s, the next one at %s",
-		figure.Span(c.Stuck.MaxAge), figure.Time(c.Stuck.Stored.Add(c.Stuck.MaxAge)))
-	f.Remedy = cmp.Or(f.Remedy, problem.ConsumerStuck.Remedy) + ". " + adviseOnLimit(c.Stream, streamview.AgeLimit)
+		figure.Span(c.Stuck.MaxAge), figure.Time(expiry))
+	if time.Until(expiry) < nearExpiry {
+		f.Remedy = cmp.Or(f.Remedy, problem.ConsumerStuck.Remedy) + ". " + adviseOnLimit(c.Stream, streamview.AgeLimit)
+	}
 }
 
 // limitWords has the name of each limit, and the flag of the NATS CLI that raises it.
