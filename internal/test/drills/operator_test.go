@@ -165,7 +165,8 @@ func (d *drill) readStatus() string {
 func (d *drill) repair() {
 	needsReplay := d.has("any") && (d.hasLostMessages() || strings.Contains(d.reports, "outbox-relay replay"))
 	// With delete, verify can't repair, so only the notice's own remedy sends the rows that nothing could check.
-	hasUncheckedRows := d.has("delete") && d.hasReported(uncheckedRowsReport) && d.hasLostMessages()
+	// The notice asks for it if the application wrote after the last wait, as it does before each sudden disaster.
+	hasUncheckedRows := d.has("delete") && d.hasReported(uncheckedRowsReport) && (d.hasLostMessages() || d.has("sudden"))
 	if needsReplay || hasUncheckedRows {
 		for _, table := range d.tables {
 			d.replaySinceInstallation(table)
