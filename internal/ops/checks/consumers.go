@@ -124,8 +124,8 @@ func describeDeadLetters(c streamview.Consumer, name string) *fault.Error {
 	return &fault.Error{What: what}
 }
 
-// nearExpiry is how soon a stuck consumer's event must expire for the remedy to advise a higher age limit. It covers a weekend.
-// Earlier, that advice would only hide how to free the consumer.
+// nearExpiry is how soon a stuck consumer's event must expire for the remedy to advise a higher age limit. Three days cover a weekend.
+// With more time left, that advice would distract from how to free the consumer.
 const nearExpiry = 3 * 24 * time.Hour
 
 // addExpiry says when the stream's age limit will remove a stuck consumer's events.

@@ -27,7 +27,7 @@ type routedShop struct {
 func setupRouted(t *testing.T, stream jetstream.StreamConfig, deletesRows bool) *routedShop {
 	testenv.Full(t)
 	t.Parallel()
-	// The manual names the slot, and a slot's name is unique in its cluster.
+	// docs/debezium.md uses a fixed slot name, so each test needs its own Postgres.
 	s := &routedShop{shop: setupOn(t, testenv.Database(t, testenv.OwnPostgres(t, nil))), deletesRows: deletesRows}
 	s.exec(`create table outboxevent (id uuid primary key, aggregatetype varchar(255) not null, aggregateid varchar(255) not null,
 			type varchar(255) not null, payload jsonb);

@@ -19,7 +19,7 @@ const warmUpBacklogs = 4
 
 var debeziumColumns = []string{"next to Debezium", "the relay", "Debezium, tuned", "Debezium, defaults"}
 
-// peerRun has the figures of one program in one round.
+// peerRun has the figures of one program, the relay or Debezium, in one round.
 type peerRun struct {
 	backlog peerBacklog
 	steady  peerSteadyRate
@@ -62,7 +62,7 @@ func (s *servers) compareWithDebezium(ctx context.Context, p plan, round int, sh
 	}
 	add := func(name string, figure func(peerRun) float64) { sheet.Add(name, measure.Over(runs, figure)...) }
 	add("a backlog, events/s", func(r peerRun) float64 { return r.backlog.rate })
-	add("the relay's ratio to it", func(r peerRun) float64 { return runs[0].backlog.rate / r.backlog.rate })
+	add("the relay's rate divided by this", func(r peerRun) float64 { return runs[0].backlog.rate / r.backlog.rate })
 	add("CPU us per event: the program", func(r peerRun) float64 { return measure.Each(r.backlog.cpu.program, p.backlog) })
 	add("CPU us per event: Postgres", func(r peerRun) float64 { return measure.Each(r.backlog.cpu.postgres, p.backlog) })
 	add("CPU us per event: NATS", func(r peerRun) float64 { return measure.Each(r.backlog.cpu.nats, p.backlog) })
@@ -94,7 +94,8 @@ func (p publisher) measurePeer(ctx context.Context, plan plan) (run peerRun, err
 	return run, err
 }
 
-// measureCrash kills the publisher after 200 events/s, writes one more event, and starts it again.
+// measureCrash writes 200 events/s for a while, and kills the publisher. It then starts it again, and measures the time until
+// one more event is stored.
 func (p publisher) measureCrash(ctx context.Context, length time.Duration) (crash peerCrash, err error) {
 	r, err := p.start()
 	if err != nil {
@@ -170,7 +171,7 @@ func (p publisher) measureHeldBacklog(ctx context.Context, r *relay, events int)
 	return backlog, p.broker.checkMessageCount(ctx, int(before.LastSeq)+events)
 }
 
-// whileWalsenderIsStopped keeps the events that write commits from the publisher, until write returns.
+// whileWalsenderIsStopped pauses the walsender while write runs, so the publisher gets the events only afterwards.
 func (p publisher) whileWalsenderIsStopped(ctx context.Context, write func() error) error {
 	walsender, err := postgres.Value[int](ctx, p.db.SQL, `select active_pid from pg_replication_slots where slot_name = $1`, p.db.Slot("relay"))
 	if err != nil {
@@ -183,7 +184,7 @@ func (p publisher) whileWalsenderIsStopped(ctx context.Context, write func() err
 }
 
 func (p publisher) measurePeerSteadyRate(ctx context.Context, r *relay, length time.Duration) (steady peerSteadyRate, err error) {
-	// The work that a backlog leaves behind ends during a first turn.
+	// Warm up first, so that work left over from the backlogs isn't measured.
 	warmUp := paced(200, length/2)
 	if err := warmUp.drive(ctx, p.db, p.broker, stream, len(warmUp.inserts)); err != nil {
 		return steady, err

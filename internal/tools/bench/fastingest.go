@@ -1,7 +1,7 @@
 package main
 
-// What fast-ingest batches of NATS 2.14 would gain on a stream with three replicas. The floor uses them, and needs no proof of
-// where each message is stored. So its gain is the most that the relay could have.
+// What fast-ingest batches of NATS 2.14 would gain on a stream with three replicas. We run the floor with and without them.
+// Unlike the relay, it doesn't need each message's stream sequence, so its gain is an upper bound for the relay's.
 
 import (
 	"context"

@@ -120,7 +120,8 @@ func (s *servers) withRowFloor(ctx context.Context, f follower, use func(publish
 	})
 }
 
-// newFloorPublisher makes the floor's slot and stream. It fills in where they are. On a cluster, the floor connects to the stream's leader.
+// newFloorPublisher makes the floor's slot and stream. It sets the slot's name and the URLs in f.
+// On a cluster, the floor connects to the stream's leader.
 func newFloorPublisher(ctx context.Context, d *measure.Database, b *broker, f floor) (p publisher, err error) {
 	config := jetstream.StreamConfig{Name: stream, Subjects: []string{"events.>"}, Replicas: len(b.nodes), AllowBatchPublish: f.FastIngest}
 	if _, err := b.js.CreateStream(ctx, config); err != nil {

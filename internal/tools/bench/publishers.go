@@ -16,12 +16,12 @@ import (
 	"outbox-relay/internal/tools/bench/measure"
 )
 
-// publisher is the poller, a relay or one of their peers, with a database and an empty stream of its own.
+// publisher is the poller, a relay, the floor or Debezium, with a database and an empty stream of its own.
 type publisher struct {
 	db     *measure.Database
 	broker *broker
 	start  func() (*relay, error)
-	// recorded is a query whether the outcomes of the first $1 events are recorded. Debezium has none.
+	// recorded is a query whether the outcomes of the first $1 events are recorded. It is empty for Debezium.
 	recorded string
 }
 

@@ -114,7 +114,8 @@ func (s *Server) NewPolledDatabase(ctx context.Context, history int) (*Database,
 	})
 }
 
-// NewRoutedDatabase makes a database with an empty table like that of Debezium's outbox router. Only the names are those of our other tables.
+// NewRoutedDatabase makes a database with an empty table like that of Debezium's outbox router. It has the router's column types,
+// but the table and column names of our other benchmarks.
 func (s *Server) NewRoutedDatabase(ctx context.Context) (*Database, error) {
 	return s.copyTemplate(ctx, "routed", func(conn *pgx.Conn) error {
 		return postgres.Each(ctx, conn, `create table events (id uuid primary key default gen_random_uuid(),
