@@ -20,6 +20,10 @@ type horizon struct {
 	oldest, edge int64
 	leads        []int64 // by how much the first of these rows' times are after their messages'
 	lead         int64   // the usual lead: it measures clocks that differ, and a wrong time zone
+
+	// edgeMark is the latest mark of a row whose message is from before retained. A lock or a crash can delay marks, so a row that was
+	// marked by then may have had a message that was removed.
+	edgeMark int64
 }
 
 const (
@@ -54,6 +58,9 @@ func (h *horizon) noteMatch(row, m entry) {
 	h.oldest = min(h.oldest, row.order)
 	if m.finished <= h.retained {
 		h.edge = max(h.edge, row.order)
+		if row.kind == publishedRow {
+			h.edgeMark = max(h.edgeMark, row.finished)
+		}
 	}
 	if row.created != 0 && len(h.leads) < maxLeads {
 		h.leads = append(h.leads, row.created-m.finished)
@@ -84,6 +91,8 @@ func (h *horizon) mayBeRemoved(row entry) bool {
 		return false
 	case at == 0:
 		return h.edge == always || row.order <= h.edge
+	case created == 0 && finished <= h.edgeMark:
+		return true
 	default:
 		return at < h.retained || at > h.now || row.order < h.oldest && h.oldest != never
 	}
