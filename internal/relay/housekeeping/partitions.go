@@ -84,9 +84,10 @@ func handleUnlogged(ctx context.Context, db *endpoints.Database, table outbox.Ta
 
 // searchAttached searches a new partition for rows that the slot has not delivered, once everything that the slot had for
 // it is recorded. With OUTBOX_AFTER_PUBLISH=keep a published row isn't marked, so there is nothing to search for.
+// With OUTBOX_FOLLOW=rows, the sweep publishes such rows, and a scheduled row would be mistaken for one.
 func (w *TableWatch) searchAttached(ctx context.Context, db *endpoints.Database, partitions []outbox.Partition) error {
 	a := &w.attached
-	if db.Table.Mode == outbox.Keep {
+	if db.Table.Mode == outbox.Keep || db.Table.Columns.FollowsRows {
 		return nil
 	}
 	// The first listing can't tell which partitions are new, so it takes those that the catalog shows as

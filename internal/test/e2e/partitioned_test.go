@@ -231,3 +231,23 @@ func TestRowWithAnUnexpectedTimeIsSentAsCommitted(t *testing.T) {
 	f.exec(`insert into box (id, payload) values (1, 'usual'), (2, 'draft'); update box set made = '2020-01-01', payload = 'backdated' where id = 2`)
 	f.requirePayloads("usual", "backdated")
 }
+
+// With rows, the sweep finds an attached partition's pending rows, and a scheduled row is rightly pending. So nothing is skipped.
+func TestAttachedPartitionIsNotReportedWithRows(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	g := setupGuest(t, `create table box (id int primary key, payload text, sent timestamptz, due timestamptz) partition by range (id);
+		create table low partition of box for values from (0) to (10);
+		create index on box (due) where sent is null`, "COLUMN_PUBLISHED_AT=sent", "FOLLOW=rows", "COLUMN_DUE_AT=due")
+	g.migrate()
+	r := g.streaming()
+	// The second row stays pending through several checks of the partitions.
+	g.exec(`create table high (like box including all);
+		insert into high values (11, 'a', null, now()), (12, 'b', null, now() + interval '16 s');
+		alter table box attach partition high for values from (10) to (20)`)
+	testenv.Eventually(t, "both messages", func() bool { return g.last() == 2 })
+	g.expect(0, "", "wait")
+	if strings.Contains(r.Logs(), "attached partition") {
+		t.Error("the relay reports rows that it publishes")
+	}
+}
