@@ -77,7 +77,9 @@ func (s *season) requireNoStrangers() {
 				isExpected := s.shared && (strings.Contains(line, "no more messages") || strings.Contains(line, problem.StreamShared.Message))
 				// A survey that loses its connection names the check other_publisher, and has found nothing.
 				isUnchecked := strings.Contains(line, problem.NotChecked.Message)
-				if strings.Contains(line, "publisher") && !isExpected && !isUnchecked {
+				// With rows, the application cancels rows by marking them. The statement that records this can lose its connection.
+				isAboutMarks := s.rows && strings.Contains(line, "record another publisher's marks")
+				if strings.Contains(line, "publisher") && !isExpected && !isUnchecked && !isAboutMarks {
 					s.Errorf("nobody but relays publishes, and one says: %s", line)
 				}
 			}
