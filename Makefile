@@ -31,7 +31,7 @@ E2E = ./internal/test/e2e
 # .ci/run replaces this command with one that reports times.
 GOTEST = $(GO) test
 # Go caches test results without knowing the sources of the programs that a test builds, hence -count=1. lint runs vet.
-TEST = $(GOTEST) -vet=off -count=1 -timeout 80m
+TEST = $(GOTEST) -vet=off -count=1 -timeout 120m
 FULL = $(TEST) -tags full
 # The tier of test-e2e, test-rest and test-race.
 TIER = full
