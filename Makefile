@@ -136,8 +136,8 @@ test-costs:
 test-release:
 	$(FULL) ./internal/tools/release ./internal/test/repo ./site
 
-## test-upgrade: rolls from FROM to this release and back, under load. FROM is the last release or a later commit,
-## since a rollback goes no further. test-versions upgrades from the older releases
+## test-upgrade: a rolling upgrade and its rollback, under load. Set FROM to the last release or a later commit, since a rollback
+## goes back only one release. To test upgrades from older releases, run test-versions
 test-upgrade:
 	@test -n "$(FROM)" || { echo "set FROM to a commit or tag"; exit 2; }
 	UPGRADE_FROM=$(FROM) $(FULL) -v -run '^TestReleasesByTurns$$' $(E2E)
