@@ -27,7 +27,8 @@ const (
 // the session. A probe that fails shows nothing.
 func (r *Relay) closeLostConnections(ctx context.Context, config endpoints.Config) {
 	for wait.For(ctx, probeEvery) == nil {
-		for _, backend := range r.findLostBackends(ctx, config) {
+		lost := r.findLostBackends(ctx, config)
+		for _, backend := range endpoints.ExcludeClosing(ctx, lost) {
 			r.report.Log.Warn("Postgres no longer has one of the relay's connections: connecting again",
 				"application", backend.Application, "pid", backend.Session.PID,
 				"remedy", "none needed; if this repeats, check the timeouts of the proxy or load balancer in front of Postgres")

@@ -5,12 +5,17 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
 )
+
+// closingTime is how long a connection may still look open after its owner has told the backend to end.
+const closingTime = time.Second
 
 // Backend is the process of Postgres that serves one of a session's connections.
 type Backend struct {
@@ -56,7 +61,7 @@ func (b *Backends) list() []*Backend {
 }
 
 // FindLost asks over conn which of the backends no longer exist, although their connections are open. A standby finds none,
-// since it knows nothing of the primary's processes.
+// since it knows nothing of the primary's processes. Pass the result to ExcludeClosing.
 //
 // A restarted server can give a process id to another backend, which then has a later start time. The function behind
 // pg_stat_activity is used because some services withhold that view.
@@ -74,7 +79,16 @@ func (b *Backends) FindLost(ctx context.Context, conn *pgx.Conn) (lost []*Backen
 	for _, place := range places {
 		lost = append(lost, backends[place])
 	}
-	return slices.DeleteFunc(lost, (*Backend).isClosed), err
+	return lost, err
+}
+
+// ExcludeClosing removes the backends whose connections close within closingTime. The driver ends a backend first, and then
+// closes its socket, so FindLost also finds a connection that is just being closed. If ctx ends, the result is empty.
+func ExcludeClosing(ctx context.Context, lost []*Backend) []*Backend {
+	if len(lost) == 0 || wait.For(ctx, closingTime) != nil {
+		return nil
+	}
+	return slices.DeleteFunc(lost, (*Backend).isClosed)
 }
 
 // Disconnect closes a backend's socket, so that the connection's owner gets the error of a broken network.
