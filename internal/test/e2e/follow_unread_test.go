@@ -3,6 +3,7 @@ package e2e
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -198,8 +199,12 @@ func testManyLockedTables(t *testing.T, payload string) {
 	g.migrate()
 	var timeouts atomic.Int64
 	r := g.streaming("POSTGRES_URL=" + testenv.WireProxy(t, g.url, func(link *testenv.WireLink) {
+		// No event waits for these periodic jobs, and their timeouts grow with the time that the test takes.
+		if slices.Contains([]string{"outbox-relay sweep", "outbox-relay housekeeper", "outbox-relay survey"}, link.Parameters["application_name"]) {
+			return
+		}
 		link.ToClient = func(m testenv.WireMessage) []testenv.WireMessage {
-			if m.Kind == 'E' && bytes.Contains(m.Body, []byte(pgerrcode.LockNotAvailable)) && !strings.HasSuffix(link.Parameters["application_name"], "sweep") {
+			if m.Kind == 'E' && bytes.Contains(m.Body, []byte(pgerrcode.LockNotAvailable)) {
 				timeouts.Add(1)
 			}
 			return []testenv.WireMessage{m}
