@@ -33,6 +33,9 @@ const trialWindow = 100
 // maxBacklog is how far the publisher may be ahead. On a busy machine, single events are slower than the publisher.
 const maxBacklog = 1500
 
+// trialsAtOnce limits the trials that run side by side. Each has up to six busy processes, and eight trials starve each other on two cores.
+const trialsAtOnce = 4
+
 // trialVariant describes the servers and the consumer of a trial.
 type trialVariant struct {
 	natsVersion string
@@ -175,6 +178,7 @@ func TestInboxKeepsEachKeyInOrderUnderFaults(t *testing.T) {
 func TestInboxKeepsOrderUnderFaultsInAllVariants(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
+	running := make(chan struct{}, trialsAtOnce)
 	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
 		for _, version := range []string{"", testenv.OldestNATS} {
 			for _, v := range []trialVariant{
@@ -187,6 +191,8 @@ func TestInboxKeepsOrderUnderFaultsInAllVariants(t *testing.T) {
 			} {
 				t.Run(fmt.Sprintf("NATS %s, %d nodes, %s, batch %d, concurrency %d", v.natsVersion, v.nodes, v.retention, v.batch, v.concurrency), func(t *testing.T) {
 					t.Parallel()
+					running <- struct{}{}
+					t.Cleanup(func() { <-running })
 					runFaultTrial(t, programs, v)
 				})
 			}
@@ -226,6 +232,7 @@ func runFaultTrial(t *testing.T, programs inboxPrograms, variant trialVariant) {
 	}
 	stopPublisher()
 	t.Logf("%d events, %d faults", f.published.Load(), len(names))
+	f.awaitBacklog(int(f.published.Load()))
 	if variant.concurrency == 1 {
 		f.requireNumberedEffects(int(f.published.Load()))
 	} else {
@@ -401,6 +408,14 @@ func (f *faultTrial) awaitEffects(more int) {
 
 // awaitProgressAfterElections is awaitProgress without the limit, since NATS can take long to notice that a leader is gone.
 func (f *faultTrial) awaitProgressAfterElections() {
-	goal := f.published.Load() + 100
-	testenv.Eventually(f, "more effects", func() bool { return f.countEffects() > int(goal) })
+	f.awaitBacklog(int(f.published.Load()) + 100)
+}
+
+// awaitBacklog waits until there are so many effects. Each hundred has its own time limit, since the time for a whole
+// backlog depends on the machine's load.
+func (f *faultTrial) awaitBacklog(goal int) {
+	for handled := f.countEffects(); handled < goal; handled = f.countEffects() {
+		next := min(handled+100, goal)
+		testenv.Eventually(f, fmt.Sprintf("effect %d of %d", next, goal), func() bool { return f.countEffects() >= next })
+	}
 }
