@@ -14,7 +14,7 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
-// closingTime is how long a connection may still look open after its owner has told the backend to end.
+// closingTime is how long the relay may take to close a socket after it has told Postgres to end the connection.
 const closingTime = time.Second
 
 // Backend is the process of Postgres that serves one of a session's connections.
@@ -61,7 +61,7 @@ func (b *Backends) list() []*Backend {
 }
 
 // FindLost asks over conn which of the backends no longer exist, although their connections are open. A standby finds none,
-// since it knows nothing of the primary's processes. Pass the result to ExcludeClosing.
+// since it knows nothing of the primary's processes. The result can include connections that the relay is closing: see ExcludeClosing.
 //
 // A restarted server can give a process id to another backend, which then has a later start time. The function behind
 // pg_stat_activity is used because some services withhold that view.
@@ -82,8 +82,8 @@ func (b *Backends) FindLost(ctx context.Context, conn *pgx.Conn) (lost []*Backen
 	return lost, err
 }
 
-// ExcludeClosing removes the backends whose connections close within closingTime. The driver ends a backend first, and then
-// closes its socket, so FindLost also finds a connection that is just being closed. If ctx ends, the result is empty.
+// ExcludeClosing waits for closingTime, and returns the backends whose connections are still open, or none if ctx ends.
+// The driver says goodbye to Postgres before it closes the socket, and in between the connection looks lost.
 func ExcludeClosing(ctx context.Context, lost []*Backend) []*Backend {
 	if len(lost) == 0 || wait.For(ctx, closingTime) != nil {
 		return nil

@@ -199,7 +199,7 @@ func testManyLockedTables(t *testing.T, payload string) {
 	g.migrate()
 	var timeouts atomic.Int64
 	r := g.streaming("POSTGRES_URL=" + testenv.WireProxy(t, g.url, func(link *testenv.WireLink) {
-		// No event waits for these periodic jobs, and their timeouts grow with the time that the test takes.
+		// Don't count these periodic jobs: they delay no event, and the longer the test runs, the more often they time out.
 		if slices.Contains([]string{"outbox-relay sweep", "outbox-relay housekeeper", "outbox-relay survey"}, link.Parameters["application_name"]) {
 			return
 		}

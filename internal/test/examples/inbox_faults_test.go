@@ -411,8 +411,8 @@ func (f *faultTrial) awaitProgressAfterElections() {
 	f.awaitBacklog(int(f.published.Load()) + 100)
 }
 
-// awaitBacklog waits until there are so many effects. Each hundred has its own time limit, since the time for a whole
-// backlog depends on the machine's load.
+// awaitBacklog waits until the number of effects reaches goal. The time limit starts again after every 100 effects, since
+// a busy machine can take long for a whole backlog.
 func (f *faultTrial) awaitBacklog(goal int) {
 	for handled := f.countEffects(); handled < goal; handled = f.countEffects() {
 		next := min(handled+100, goal)
