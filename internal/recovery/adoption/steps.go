@@ -1,5 +1,7 @@
 package adoption
 
+import "slices"
+
 // Step is one change, with its description for the operator. The description names the events that can be lost or repeated.
 type Step struct {
 	Action Action
@@ -41,8 +43,19 @@ const (
 
 const actionCount = int(RenewCheckpoint) + 1
 
-// IsFinal reports whether the action belongs to the one transaction that ends a plan.
+// IsFinal reports whether the action always belongs to the one transaction that ends a plan.
 func (a Action) IsFinal() bool { return a >= RecordLoss }
+
+// FitOneTransaction reports whether the remaining steps of a plan are those of its last transaction. That transaction begins with
+// the first final action. It begins earlier, with ContinueStream, unless a later step waits for another relay or changes the slot.
+func FitOneTransaction(steps []Step) bool {
+	if steps[0].Action != ContinueStream {
+		return steps[0].Action.IsFinal()
+	}
+	return !slices.ContainsFunc(steps, func(s Step) bool {
+		return s.Action == AwaitSilence || s.Action == DropSlot || s.Action == CreateSlot
+	})
+}
 
 // listActions returns the actions for flags that checkFlags has accepted.
 func (f Facts) listActions(flags Flags) (actions []Action) {

@@ -114,7 +114,7 @@ func (a *Adoption) Apply(ctx context.Context, begin func(step string)) error {
 		return err
 	}
 	steps := plan.Steps
-	for len(steps) > 0 && !steps[0].Action.IsFinal() {
+	for len(steps) > 0 && !adoption.FitOneTransaction(steps) {
 		if err := a.runSteps(ctx, steps[:1], begin); err != nil {
 			return err
 		}

@@ -100,13 +100,7 @@ func TestRestoredStreamContinues(t *testing.T) {
 // A power cut or a service's declaration can leave an empty stream. Moving its sequence must not look like a purge to verify.
 func TestEmptiedStreamIsRepaired(t *testing.T) {
 	t.Parallel()
-	b := setupFresh(t)
-	r := b.streaming()
-	b.requireStatus("published", b.insert(3))
-	requireLeaves(t, r)
-	b.awaitFreeSlot()
-	b.must(b.js.DeleteStream(t.Context(), "EVENTS"))
-	b.declareStream(jetstream.StreamConfig{Subjects: []string{"events.*.*"}})
+	b := setupWithEmptiedStream(t)
 	requireWords(t, b.adopt(0, b.with(), "--stream-lost"), "move the empty stream")
 	b.streaming()
 	b.runToEnd(0, "verify", "--repair", "--yes")
