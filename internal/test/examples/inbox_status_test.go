@@ -45,7 +45,7 @@ func TestStatusJudgesAnInboxWithBatches(t *testing.T) {
 		l.stop(p)
 	}
 	l.startProgram(l.recorder, nil)
-	testenv.EventuallyWithin(t, streamview.StuckAfter+patience, "status to report the consumer", func() bool {
+	testenv.EventuallyWithin(t, streamview.StuckAfter+time.Minute, "status to report the consumer", func() bool {
 		return strings.Contains(readStatus(), "consumer recorder is stuck at message 3 ")
 	})
 	if floor := readAckFloor(); floor != 2 {
@@ -108,7 +108,7 @@ func TestStatusNamesAnInboxsStuckKeyAndItsDeadLetter(t *testing.T) {
 	})
 	defer stopWriter()
 	var stuck ops.Problem
-	testenv.EventuallyWithin(t, streamview.StuckAfter+patience, "status to report the key", func() bool {
+	testenv.EventuallyWithin(t, streamview.StuckAfter+time.Minute, "status to report the key", func() bool {
 		stuck = findProblem("consumer_stuck")
 		return stuck.Kind != ""
 	})

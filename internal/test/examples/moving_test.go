@@ -213,7 +213,7 @@ func (s *shop) startWriter() (end func() int) {
 // command runs a command of the relay to its successful end.
 func (s *shop) command(env map[string]string, args ...string) {
 	s.Helper()
-	if code := s.relay(env, args...).Wait(3 * patience); code != 0 {
+	if code := s.relay(env, args...).Wait(patience); code != 0 {
 		s.Fatalf("%s: exit code %d", args[0], code)
 	}
 }

@@ -17,8 +17,8 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// patience is the limit of every wait.
-const patience = time.Minute
+// patience is the limit of a wait for a process. On a busy machine, the start of Spring alone can take a minute.
+const patience = 3 * time.Minute
 
 // The trigger fills in what ORMs leave out, and they read the id back: all that as a role that may do no more than
 // outbox_writer.

@@ -58,7 +58,7 @@ func TestNoExampleHangsSilently(t *testing.T) {
 			for name, p := range running {
 				testenv.Eventually(t, name+" to say "+fault.words, func() bool { return regexp.MustCompile("(?i)" + fault.words).MatchString(p.Logs()) })
 				survives := regexp.MustCompile(fault.survivors).MatchString(name)
-				if !survives && p.Wait(3*patience) == 0 {
+				if !survives && p.Wait(patience) == 0 {
 					t.Errorf("%s has the exit code 0", name)
 				}
 			}

@@ -161,7 +161,7 @@ func TestSwitchingFromPgTransactionalOutbox(t *testing.T) {
 	l := &library{shop: setupWithoutOutbox(t)}
 	command := l.node("pg-transactional-outbox", "shop")
 	l.program = []string{command.Path, command.Args[1]}
-	if code := l.startPart("setup").Wait(3 * patience); code != 0 {
+	if code := l.startPart("setup").Wait(patience); code != 0 {
 		t.Fatalf("setup: exit code %d", code)
 	}
 	l.open("outbox")
