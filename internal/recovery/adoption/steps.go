@@ -43,11 +43,11 @@ const (
 
 const actionCount = int(RenewCheckpoint) + 1
 
-// IsFinal reports whether the action always belongs to the one transaction that ends a plan.
+// IsFinal reports whether the action belongs to the transaction that ends a plan. FitOneTransaction can add earlier actions to it.
 func (a Action) IsFinal() bool { return a >= RecordLoss }
 
-// FitOneTransaction reports whether the remaining steps of a plan are those of its last transaction. That transaction begins with
-// the first final action. It begins earlier, with ContinueStream, unless a later step waits for another relay or changes the slot.
+// FitOneTransaction reports whether all remaining steps of a plan run in one transaction. They do if the first is a final action.
+// They also do if the first is ContinueStream, unless a later step waits for another relay, or drops or creates the slot.
 func FitOneTransaction(steps []Step) bool {
 	if steps[0].Action != ContinueStream {
 		return steps[0].Action.IsFinal()

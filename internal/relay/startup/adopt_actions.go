@@ -111,7 +111,7 @@ func (a *Adoption) createStream(ctx context.Context) (err error) {
 // continueStream makes a new or empty stream begin right after the checkpoint's sequence. Events that are sent again then get the
 // same sequences as in the lost stream, so a mirror that already has them doesn't store them twice.
 //
-// The stream then looks intact, so a halted relay starts at once. The lock makes it wait until the loss is recorded.
+// Once moved, the stream looks intact, so a halted relay would resume before the loss is recorded. The lock makes the relay wait.
 func (a *Adoption) continueStream(ctx context.Context) (err error) {
 	if err := a.conns.DB.Store.Lock(ctx); err != nil {
 		return err

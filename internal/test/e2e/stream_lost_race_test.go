@@ -11,7 +11,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// adopt moves an empty stream past the lost messages, and then records their loss. In between, a halted relay finds nothing wrong.
+// adopt moves an empty stream past the lost messages, and then records their loss. A halted relay must not resume in between.
 func TestHaltedRelayWaitsUntilAdoptEnds(t *testing.T) {
 	testenv.CI(t)
 	testenv.OneVersion(t)
@@ -32,7 +32,7 @@ func TestHaltedRelayWaitsUntilAdoptEnds(t *testing.T) {
 	requireWords(t, b.runToEnd(1, "verify"), " 3  missing")
 }
 
-// A relay that isn't halted claims the checkpoint before it looks at the stream.
+// A newly started relay claims the checkpoint before it checks the stream, so it interrupts adopt.
 func TestAdoptNamesRelayThatStartsMeanwhile(t *testing.T) {
 	testenv.CI(t)
 	testenv.OneVersion(t)
@@ -63,7 +63,7 @@ func setupWithEmptiedStream(t *testing.T) *bundle {
 	return b
 }
 
-// startStalledAdopt starts `adopt --stream-lost`, and returns when shouldStall has accepted one of its messages to Postgres.
+// startStalledAdopt starts `adopt --stream-lost`, and returns once that sends Postgres a message for which shouldStall is true.
 // That message is held back until resume is called.
 func startStalledAdopt(b *bundle, shouldStall func(testenv.WireMessage) bool) (adopt *testenv.Relay, resume func()) {
 	stalled := make(chan struct{})
@@ -82,7 +82,7 @@ func startStalledAdopt(b *bundle, shouldStall func(testenv.WireMessage) bool) (a
 	b.Cleanup(resume)
 
 	env := b.asRelay(b.with("POSTGRES_URL=" + url))
-	delete(env, "OUTBOX_NATS_USER") // the relay's may not update the stream
+	delete(env, "OUTBOX_NATS_USER") // the relay's NATS user isn't allowed to update the stream
 	delete(env, "OUTBOX_NATS_PASSWORD")
 	adopt = testenv.StartRelay(b, env, "adopt", "--stream-lost", "--yes")
 	select {
