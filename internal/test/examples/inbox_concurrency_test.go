@@ -45,6 +45,8 @@ func checkFailingKeyMovesAside(l *inboxLab) {
 	l.sendOfAggregates("a1 a2 a3 b1 a4 b2 a5 a6 a7 c1")
 	p := l.startRecorder("CONCURRENCY=2", "WINDOW=4", "GIVE_UP_MILLIS=1000")
 	l.requireHandledByKey("a1 b1 b2 c1")
+	// c1 has another key, so it can be handled before the last followers are saved.
+	l.awaitCount(6, `select count(*) from dead_letters`)
 	l.requireLetters("a2 (a3) (a4) (a5) (a6) (a7)")
 	p.WaitLog("an event keeps failing")
 
