@@ -56,6 +56,9 @@ func (s *season) between(least, most int) time.Duration {
 func (s *season) prepareAndStrike(faults ...fault) {
 	s.Helper()
 	for _, f := range faults {
+		if f.on&broker != 0 {
+			s.awaitRemovalNoticed()
+		}
 		if f.prepare != nil {
 			f.prepare(s)
 		}

@@ -47,6 +47,23 @@ func (s *season) purge() {
 		}
 		return stream.Purge(ctx, jetstream.WithPurgeSequence(seen+1))
 	})
+	s.removedUpTo = seen
+}
+
+// awaitRemovalNoticed waits until the relay has recorded that the purged or expired messages are gone. If a single NATS server
+// restarted before that, the relay would take them for lost, and send their events again, as docs/limits.md says.
+func (s *season) awaitRemovalNoticed() {
+	s.Helper()
+	if s.removedUpTo == 0 || clustered(s.plan) {
+		return
+	}
+	s.await("the relay to notice the removed messages", func() bool {
+		return ask[bool](s, `select stream_sequence >= $2 and not exists (
+				select from outbox_relay_recent
+				where slot = $1
+					and int8multirange(int8range(first_sequence, last_sequence, '[]')) - deleted - lost && int8range(0, $2, '[]'))
+			from outbox_relay_checkpoints where slot = $1`, s.database.slot, int64(s.removedUpTo))
+	})
 }
 
 // expireAll lets everything expire while no relay runs, once the witness has
@@ -58,6 +75,7 @@ func expireAll(s *season) injury {
 	old := s.stream().Config.MaxAge
 	s.configure(func(c *jetstream.StreamConfig) { c.MaxAge = duplicateWindow })
 	testenv.Eventually(s.T, "all messages expired", func() bool { return s.stream().State.Msgs == 0 })
+	s.removedUpTo = s.stream().State.LastSeq
 	s.configure(func(c *jetstream.StreamConfig) { c.MaxAge = old })
 	return injury{0, back}
 }

@@ -111,6 +111,8 @@ type season struct {
 	renamed []string       // tables that the relay couldn't read for a while
 	locked  []gap          // see history.locked
 	replays replays
+
+	removedUpTo uint64 // the highest sequence that a fault has purged or let expire
 }
 
 // database is the season's own in a cluster that seasons share.
