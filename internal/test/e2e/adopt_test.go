@@ -68,14 +68,20 @@ func (b *bundle) elsewhere(cluster *pgserver.Cluster) *bundle {
 // so it needn't wait long, unless args say so.
 func (b *bundle) adopt(code int, env map[string]string, args ...string) string {
 	b.Helper()
-	env = b.asRelay(env)
-	delete(env, "OUTBOX_NATS_USER") // the relay's may not update the stream
-	delete(env, "OUTBOX_NATS_PASSWORD")
-	r := testenv.StartRelay(b, env, append([]string{"adopt", "--yes", "--wait", "2s"}, args...)...)
+	r := b.startAdopt(env, args...)
 	if got := r.Wait(5 * time.Minute); got != code {
 		b.Errorf("adopt ended with %d, want %d: %s", got, code, r.Logs())
 	}
 	return r.Logs()
+}
+
+// startAdopt starts the command as an administrator of NATS, since the relay's user isn't allowed to update the stream.
+func (b *bundle) startAdopt(env map[string]string, args ...string) *testenv.Relay {
+	b.Helper()
+	env = b.asRelay(env)
+	delete(env, "OUTBOX_NATS_USER")
+	delete(env, "OUTBOX_NATS_PASSWORD")
+	return testenv.StartRelay(b, env, append([]string{"adopt", "--yes", "--wait", "2s"}, args...)...)
 }
 
 // output runs a command as the relay's own users, and returns what it says.

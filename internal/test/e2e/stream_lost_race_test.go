@@ -51,14 +51,20 @@ func TestAdoptNamesRelayThatStartsMeanwhile(t *testing.T) {
 	requireWords(t, b.runToEnd(1, "verify"), " 3  missing")
 }
 
-// setupWithEmptiedStream publishes three events, stops the relay, and replaces the stream with an empty one.
-func setupWithEmptiedStream(t *testing.T) *bundle {
+// setupWithDeletedStream publishes three events, stops the relay, and deletes the stream.
+func setupWithDeletedStream(t *testing.T) *bundle {
 	b := setupFresh(t)
 	r := b.streaming()
 	b.requireStatus("published", b.insert(3))
 	requireLeaves(t, r)
 	b.awaitFreeSlot()
 	b.must(b.js.DeleteStream(t.Context(), "EVENTS"))
+	return b
+}
+
+// setupWithEmptiedStream is setupWithDeletedStream, and then creates an empty stream.
+func setupWithEmptiedStream(t *testing.T) *bundle {
+	b := setupWithDeletedStream(t)
 	b.declareStream(jetstream.StreamConfig{Subjects: []string{"events.*.*"}})
 	return b
 }
@@ -81,10 +87,7 @@ func startStalledAdopt(b *bundle, shouldStall func(testenv.WireMessage) bool) (a
 	resume = sync.OnceFunc(func() { close(resumed) })
 	b.Cleanup(resume)
 
-	env := b.asRelay(b.with("POSTGRES_URL=" + url))
-	delete(env, "OUTBOX_NATS_USER") // the relay's NATS user isn't allowed to update the stream
-	delete(env, "OUTBOX_NATS_PASSWORD")
-	adopt = testenv.StartRelay(b, env, "adopt", "--stream-lost", "--yes")
+	adopt = b.startAdopt(b.with("POSTGRES_URL="+url), "--stream-lost")
 	select {
 	case <-stalled:
 	case <-time.After(3 * time.Minute):
