@@ -33,8 +33,11 @@ const recentTime = 5 * time.Second
 // FindOverrun returns an Overrun if a limit of the stream is removing messages that the consumer needs, and otherwise nil. The caller must
 // have fetched info before the consumer's state. For a consumer that is clearly safe, it sends no request to NATS.
 func (s *Stream) FindOverrun(ctx context.Context, info jetstream.StreamInfo, c Consumer) (*Overrun, error) {
+	if c.Missing || c.backlog() == 0 {
+		return nil, nil
+	}
 	limit := findRemovingLimit(info, c.hasLostUndelivered(info))
-	if limit == NoLimit || c.Missing || c.backlog() == 0 {
+	if limit == NoLimit {
 		return nil, nil
 	}
 	// With a limit of n per subject, a consumer can lose a message only if at least n messages are waiting for it.
