@@ -74,6 +74,7 @@ func NewServer(what Serving) *Server {
 // and the history is no longer written. An error is one of the listener, or says that requests were cut
 // off.
 func (s *Server) Run(ctx context.Context, listener net.Listener) error {
+	connections := new(connectionLimit)
 	// These limits keep a client that is slow, or never finishes, from holding a connection for ever.
 	server := &http.Server{
 		Handler:           s.routes(),
@@ -82,7 +83,7 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 		WriteTimeout:      30 * time.Second,
 		IdleTimeout:       time.Minute,
 		MaxHeaderBytes:    16 << 10,
-		ConnState:         new(connectionLimit).track,
+		ConnState:         connections.track,
 	}
 	// Buffered, so that the shutdown can finish although nobody reads its result.
 	stopped := make(chan error, 1)
@@ -107,6 +108,8 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 		stop()
 		return fmt.Errorf("serve on %s: %w", listener.Addr(), err)
 	}
+	// Shutdown takes no new request, but waits for a connection that hasn't sent its first, such as a browser's spare one.
+	connections.closeIdle()
 	return <-stopped
 }
 

@@ -59,6 +59,15 @@ func (l *connectionLimit) track(conn net.Conn, state http.ConnState) {
 	}
 }
 
+// closeIdle closes the connections that wait for a request.
+func (l *connectionLimit) closeIdle() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, conn := range l.idle {
+		_ = conn.Close() // its client may have closed it already
+	}
+}
+
 func (l *connectionLimit) forget(conn net.Conn) {
 	isSame := func(other net.Conn) bool { return other == conn }
 	l.idle = slices.DeleteFunc(l.idle, isSame)

@@ -95,3 +95,33 @@ func TestRetriesAreLimited(t *testing.T) {
 		})
 	}
 }
+
+// Browsers and connection pools open connections ahead of need.
+func TestStopWaitsForRequestsButNotForSilentConnections(t *testing.T) {
+	t.Parallel()
+	scraping := make(chan struct{})
+	silentClosed := make(chan struct{})
+	s := serve(t, relay.Config{}, func(serving *ops.Serving) {
+		serving.Gatherer = prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
+			close(scraping)
+			<-silentClosed
+			return nil, nil
+		})
+	})
+	silent, err := net.Dial("tcp", s.addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = silent.Close() }()
+	go func() {
+		<-scraping
+		s.stop()
+		_, _ = silent.Read(make([]byte, 1))
+		close(silentClosed)
+	}()
+
+	// The scrape ends only after the silent connection. If that takes too long, the cleanup of serve fails the test.
+	if status, body := s.get("/metrics"); status != http.StatusOK {
+		t.Errorf("the scrape got %d: %s", status, body)
+	}
+}
