@@ -108,7 +108,7 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 		stop()
 		return fmt.Errorf("serve on %s: %w", listener.Addr(), err)
 	}
-	// Shutdown takes no new request, but waits for a connection that hasn't sent its first, such as a browser's spare one.
+	// Otherwise Shutdown would wait for connections that have sent no request yet, although it would no longer serve them.
 	connections.closeIdle()
 	return <-stopped
 }

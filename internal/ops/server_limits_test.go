@@ -120,7 +120,7 @@ func TestStopWaitsForRequestsButNotForSilentConnections(t *testing.T) {
 		close(silentClosed)
 	}()
 
-	// The scrape ends only after the silent connection. If that takes too long, the cleanup of serve fails the test.
+	// The scrape blocks until the server closes the silent connection. If stopping takes too long, the test fails in its cleanup.
 	if status, body := s.get("/metrics"); status != http.StatusOK {
 		t.Errorf("the scrape got %d: %s", status, body)
 	}

@@ -6,7 +6,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// After a server's death, NATS lists its consumers by name alone, and later with their settings.
+// NATS lists the consumers of a dead server as "missing": first by name alone, later with their settings, and never with their state.
 func TestMissingConsumerIsNotOverrun(t *testing.T) {
 	streams := map[string]jetstream.StreamInfo{
 		"no limit": {
