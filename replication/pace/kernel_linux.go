@@ -64,11 +64,11 @@ func (k *kernel) countUnread() (bytes int) {
 	return bytes
 }
 
-// drain appends everything that waits in the receive buffer. It ignores errors: the next reader of the
-// connection finds them again.
+// drain appends to the slice until the receive buffer is empty, or the slice has reached mostHeld bytes. It ignores errors:
+// the next reader of the connection finds them again.
 func (k *kernel) drain(to []byte) []byte {
 	_ = k.control(func(fd int) error {
-		for {
+		for len(to) < mostHeld {
 			to = slices.Grow(to, oneDrain)
 			n, err := unix.Read(fd, to[len(to):len(to)+oneDrain])
 			if n <= 0 || err != nil {
@@ -76,6 +76,7 @@ func (k *kernel) drain(to []byte) []byte {
 			}
 			to = to[:len(to)+n]
 		}
+		return nil
 	})
 	return to
 }

@@ -10,8 +10,8 @@ const (
 	// leastRoom makes the kernel take its least for the receive buffer, about 2 KiB.
 	leastRoom = 1
 
-	// mostHeld bounds what is held for the reader, in bytes. The first relief takes what the receive buffer
-	// has, at most tcp_rmem[2], and each further one about as much as leastRoom allows.
+	// mostHeld bounds what is held for the reader, in bytes. One relief can take far more than the
+	// receive buffer has, since the sender refills it meanwhile.
 	mostHeld = 64 << 20
 
 	// patience is how much is held before the receive buffer is made small: what comes within half a minute over

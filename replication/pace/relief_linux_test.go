@@ -95,6 +95,22 @@ func TestHeldBytesComeFirst(t *testing.T) {
 	}
 }
 
+// A fast sender refills the buffer during a drain, so an empty buffer can't be the drain's only end.
+func TestDrainStopsAtTheMemoryLimit(t *testing.T) {
+	c, other := pair(t)
+	const sent = 3000
+	if _, err := other.Write(make([]byte, sent)); err != nil {
+		t.Fatal(err)
+	}
+	kernel := c.relief.kernel
+	testenv.Eventually(t, "the bytes to arrive", func() bool { return kernel.countUnread() == sent })
+
+	held := kernel.drain(make([]byte, mostHeld))
+	if len(held) != mostHeld || kernel.countUnread() != sent {
+		t.Errorf("%d bytes are held and %d unread, want %d and %d", len(held), kernel.countUnread(), mostHeld, sent)
+	}
+}
+
 // Nobody reads, the other side writes many small messages, and what is written to it is
 // acknowledged all the same; then every byte comes.
 func TestAcknowledgementsComeThrough(t *testing.T) {
