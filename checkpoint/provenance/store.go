@@ -38,9 +38,14 @@ type Record struct {
 	tables outbox.Table
 }
 
+// NewEmpty returns a record without facts. While the slot has no checkpoint, writes through it change nothing.
+func NewEmpty(conn *pgx.Conn, tables outbox.Table) *Record {
+	return &Record{conn: conn, tables: tables}
+}
+
 // Read returns the facts. The error is pgx.ErrNoRows if the slot has no checkpoint.
 func Read(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*Record, error) {
-	r := &Record{conn: conn, tables: tables}
+	r := NewEmpty(conn, tables)
 	var database string
 	var started pgtype.Timestamptz
 	err := conn.QueryRow(ctx, `select facts, `+gapStateSQL+`,

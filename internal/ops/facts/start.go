@@ -70,7 +70,7 @@ func findLastingTransaction(ctx context.Context, conn *pgx.Conn) (*postgres.Open
 func readRecord(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*provenance.Record, error) {
 	record, err := provenance.Read(ctx, conn, tables)
 	if errors.Is(err, pgx.ErrNoRows) {
-		return &provenance.Record{}, nil
+		return provenance.NewEmpty(conn, tables), nil
 	}
 	return record, err
 }
