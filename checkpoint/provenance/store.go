@@ -38,7 +38,7 @@ type Record struct {
 	tables outbox.Table
 }
 
-// NewEmpty returns a record without facts. While the slot has no checkpoint, writes through it change nothing.
+// NewEmpty returns a record without facts. Its writes do nothing until the slot has a checkpoint.
 func NewEmpty(conn *pgx.Conn, tables outbox.Table) *Record {
 	return &Record{conn: conn, tables: tables}
 }

@@ -10,8 +10,8 @@ const (
 	// leastRoom makes the kernel take its least for the receive buffer, about 2 KiB.
 	leastRoom = 1
 
-	// mostHeld bounds what is held for the reader, in bytes. One relief can take far more than the
-	// receive buffer has, since the sender refills it meanwhile.
+	// mostHeld bounds what is held for the reader, in bytes. It also applies within one relief,
+	// since the sender keeps refilling the receive buffer.
 	mostHeld = 64 << 20
 
 	// patience is how much is held before the receive buffer is made small: what comes within half a minute over

@@ -95,7 +95,7 @@ func TestHeldBytesComeFirst(t *testing.T) {
 	}
 }
 
-// A fast sender refills the buffer during a drain, so an empty buffer can't be the drain's only end.
+// A fast sender refills the buffer during a drain, so drain must also stop at mostHeld.
 func TestDrainStopsAtTheMemoryLimit(t *testing.T) {
 	c, other := pair(t)
 	const sent = 3000

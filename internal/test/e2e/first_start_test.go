@@ -6,13 +6,13 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// A relay that can't start writes its reason into the checkpoint. Before its first session, it has no checkpoint.
+// A relay that can't start writes its reason into the checkpoint. Before its first session there is none, and the attempt must not crash it.
 func TestFirstStartOutlastsALongOutageOfNATS(t *testing.T) {
 	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFresh(t)
-	// A trigger for each statement also sees an update that finds no row.
+	// A statement-level trigger fires even if the update matches no row.
 	b.exec(`create table attempts ();
 		create function note_attempt() returns trigger language plpgsql security definer
 			as 'begin insert into public.attempts default values; return null; end';
@@ -27,7 +27,7 @@ func TestFirstStartOutlastsALongOutageOfNATS(t *testing.T) {
 		return b.count(`select count(*) from attempts`) > 0
 	})
 	if checkpoints := b.count(`select count(*) from outbox_relay_checkpoints`); checkpoints != 0 {
-		t.Fatalf("there are %d checkpoints, so this test misses its case", checkpoints)
+		t.Fatalf("found %d checkpoints, but this test needs a relay without one", checkpoints)
 	}
 
 	b.nats.Restart()
