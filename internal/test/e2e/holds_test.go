@@ -236,7 +236,8 @@ func TestCrashBetweenFollowers(t *testing.T) {
 	followers := h.commit("a", "null", 1)
 	h.awaitParked(2)
 
-	recording := h.holdRecording()
+	// Make the checkpoint's writes fail. The lock of holdRecording would block the connection that also lists the followers.
+	allowRecording := h.raiseAt("update on outbox_relay_checkpoints", "true", "disk_full")
 	var want []string
 	h.exec(`begin`)
 	for range 5 {
@@ -245,7 +246,7 @@ func TestCrashBetweenFollowers(t *testing.T) {
 	}
 	h.exec(`commit`)
 	got := h.consume(len(want))
-	h.killUnrecorded(r, recording)
+	h.killUnrecorded(r, func() { allowRecording("") })
 
 	h.streaming()
 	h.awaitParked(12)
