@@ -226,12 +226,22 @@ func socketDir(t *testing.T) string {
 	return dir
 }
 
-// The slot is held on every way to Postgres, and whatever limits are set there. All
-// relays live through the same outage.
+// The slot is held on every way to Postgres, and whatever limits are set there.
 func TestSlotIsHeldOnEveryPath(t *testing.T) {
 	testenv.CI(t)
+	testenv.OneVariant(t, "limits of 1 s")
 	testenv.OneVersion(t)
 	t.Parallel()
+	for name, settings := range limits {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			checkSlotIsHeldOnEveryPath(t, settings)
+		})
+	}
+}
+
+// checkSlotIsHeldOnEveryPath starts one relay for each path, and takes them all through the same outage of NATS.
+func checkSlotIsHeldOnEveryPath(t *testing.T, settings string) {
 	network := testenv.NewNetwork(t, 1<<20)
 	sockets := socketDir(t)
 	cluster := testenv.OwnPostgres(t, map[string]string{"listen_addresses": "*", "unix_socket_directories": sockets,
@@ -239,25 +249,23 @@ func TestSlotIsHeldOnEveryPath(t *testing.T) {
 	var all []*heard
 	var oracles []*oracle
 	for path, variables := range paths {
-		for name, settings := range limits {
-			b := setupOn(t, cluster, testenv.NATSOptions{Edit: func(o *server.Options) { o.Host = "0.0.0.0" }})
-			if len(all) == 0 {
-				authority := testenv.NewAuthority(t)
-				authority.Issue("server")
-				b.secured(authority, "server", "local all all trust\nhost all relay 0.0.0.0/0 trust")
-			}
-			b.limit(settings)
-			oracles = append(oracles, b.oracle())
-			env := b.asRelay(b.with(append(variables(b, network), noWindow, "MAX_INFLIGHT=64")...))
-			if path == "network" {
-				program, args := network.Wrap(testenv.RelayBinary(t))
-				testenv.StartBinary(t, program, env, args...).WaitLog("msg=streaming")
-			} else {
-				testenv.StartRelay(t, env).WaitLog("msg=streaming")
-			}
-			b.requireStream(b.insert(100))
-			all = append(all, b.listen(path+", "+name))
+		b := setupOn(t, cluster, testenv.NATSOptions{Edit: func(o *server.Options) { o.Host = "0.0.0.0" }})
+		if len(all) == 0 {
+			authority := testenv.NewAuthority(t)
+			authority.Issue("server")
+			b.secured(authority, "server", "local all all trust\nhost all relay 0.0.0.0/0 trust")
 		}
+		b.limit(settings)
+		oracles = append(oracles, b.oracle())
+		env := b.asRelay(b.with(append(variables(b, network), noWindow, "MAX_INFLIGHT=64")...))
+		if path == "network" {
+			program, args := network.Wrap(testenv.RelayBinary(t))
+			testenv.StartBinary(t, program, env, args...).WaitLog("msg=streaming")
+		} else {
+			testenv.StartRelay(t, env).WaitLog("msg=streaming")
+		}
+		b.requireStream(b.insert(100))
+		all = append(all, b.listen(path))
 	}
 	var stops []func()
 	for _, h := range all {
