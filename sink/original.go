@@ -65,7 +65,10 @@ func (c *Client) AnswerCopies(server string, isAlive func() bool) (stop func(), 
 	if err != nil {
 		return nil, fmt.Errorf("subscribe to the questions of other relays: %w", err)
 	}
-	return func() { _ = questions.Unsubscribe() }, nil
+	return func() {
+		// Unsubscribe blocks during an attempt to reconnect. A relay that is stopping has no time to wait for that.
+		go func() { _ = questions.Unsubscribe() }()
+	}, nil
 }
 
 // FindOriginal reports whether a relay of this outbox is reading from another Postgres server than the named one, and

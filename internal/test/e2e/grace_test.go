@@ -44,6 +44,28 @@ func TestStopWhileNATSHangs(t *testing.T) {
 	}
 }
 
+// The NATS library holds its lock while it waits for a server's greeting, here for longer than the grace.
+func TestStopBeginsDuringAnAttemptToReconnect(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setup(t)
+	proxy := testenv.NewProxy(t, strings.TrimPrefix(b.nats.URL(), "nats://"))
+	r := b.streaming("SHUTDOWN_GRACE=1500ms", "NATS_URL=nats://"+proxy.Addr())
+	b.requireStatus("published", b.insert(1))
+	proxy.Stall(true)
+	proxy.Cut()
+	r.WaitLog("connection to NATS lost")
+	testenv.Eventually(t, "an attempt to reconnect", func() bool { return proxy.Connections() > 0 })
+
+	if code := r.Terminate(); code != 0 {
+		t.Errorf("exit code %d", code)
+	}
+	if !strings.Contains(r.Logs(), "msg=stopping") {
+		t.Error("the grace expired before the relay began to drain")
+	}
+}
+
 // A second signal ends it at once.
 func TestSecondSignal(t *testing.T) {
 	testenv.CI(t)
