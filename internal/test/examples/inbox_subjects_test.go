@@ -13,10 +13,10 @@ import (
 )
 
 // sendByType publishes an event for each name. A name that begins with p has the type placed, and any other the type cancelled.
-func (s *shop) sendByType(names string) {
+func (s *shop) sendByType(names string, headers ...string) {
 	s.Helper()
 	for name := range strings.FieldsSeq(names) {
-		s.sendEvent("events.order."+map[bool]string{true: "placed", false: "cancelled"}[name[0] == 'p'], name)
+		s.sendEvent("events.order."+map[bool]string{true: "placed", false: "cancelled"}[name[0] == 'p'], name, headers...)
 	}
 }
 
@@ -90,15 +90,18 @@ func TestInboxDropsASubjectAndGetsItBack(t *testing.T) {
 func checkDroppedSubject(l *inboxLab, natsURL string, retention jetstream.RetentionPolicy) {
 	l.rejectEffects("c0")
 	wide := l.startRecorder(natsURL, "SUBJECTS=events.order.*")
-	l.sendEvent("events.order.cancelled", "c0", "ce-subject", "a")
-	l.sendEvent("events.order.placed", "p0", "ce-subject", "a")
+	l.sendByType("c0 p0", "ce-subject", "a")
 	l.sendByType("p1 c1")
 	l.requireHandled("p1 c1")
 	l.stop(wide)
 	l.rejectEffects("")
 
 	// The window has room for c2, p2 and c3. The dead letter of the dropped subject no longer holds its key.
-	l.sendByType("c2 p2 c3 c4 p3")
+	// Rows of dead_letters take turns with new events, so only a shared key fixes the order between the two.
+	l.sendByType("c2", "ce-subject", "b")
+	l.sendByType("p2", "ce-subject", "a")
+	l.sendByType("c3 c4", "ce-subject", "b")
+	l.sendByType("p3", "ce-subject", "a")
 	narrow := l.startRecorder(natsURL)
 	narrow.WaitLog("no running process has the next one's subject")
 	l.requireHandled("p1 c1 p0 p2 p3")
@@ -121,7 +124,7 @@ func checkDroppedSubject(l *inboxLab, natsURL string, retention jetstream.Retent
 		want = strings.TrimSuffix(want, " c4")
 	}
 	wide.WaitLog("consuming")
-	l.sendByType("c5")
+	l.sendByType("c5", "ce-subject", "b")
 	l.requireHandled(want + " c5")
 	l.requireLetters("c0")
 }
