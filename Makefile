@@ -6,7 +6,7 @@ GO ?= go
 test-% build: export CGO_ENABLED = 0
 test-% build: export GOFLAGS += -trimpath
 # The checks spend much of their time in compiler and linker. These are faster with more memory, and without DWARF.
-test test-% lint mutants-gate: export GOGC ?= 300
+test test-% lint vet-macos mutants-gate: export GOGC ?= 300
 test test-% mutants-gate: export GOFLAGS += -ldflags=-w
 # The versions of Postgres that test-versions adds to the oldest.
 VERSIONS ?= 16 17 18
@@ -45,7 +45,7 @@ NEW_SEED := $(shell date +%s)000000
 
 .PHONY: test test-ci test-all test-e2e test-race test-rest test-containers test-kubernetes test-examples test-frameworks test-inbox test-orms \
 	test-ops test-page test-monitoring test-costs test-release test-upgrade test-versions test-oldest workload drills chaos chaos-nats \
-	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants mutants-gate lint govulncheck \
+	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants mutants-gate lint vet-macos govulncheck \
 	bench bench-quick pauses build release release-check release-publish demo pictures docs
 
 ## test: the main job on real servers, as any user. The programs that the tests start are
@@ -233,14 +233,16 @@ mutants:
 mutants-gate:
 	$(GO) run ./internal/test/simulation/mutants -gate $(MUTANTS)
 
-## lint: go vet for Linux and macOS, and golangci-lint on new code, tests included. Nothing runs the code
-## for macOS, so it is compiled in the quickest way
+## lint: go vet for Linux, and golangci-lint on new code, tests included
 lint:
 	GOOS=linux $(GO) vet ./...
-	GOOS=darwin $(GO) vet -gcflags='all=-N -l -dwarf=false' ./...
 	$(LINTER) run ./... ./internal/ops/testdata/recorded
 	cd inbox && $(GO) vet ./... && $(LINTER) run ./...
 	cd examples && $(GO) vet ./... && $(LINTER) run ./...
+
+## vet-macos: go vet for macOS. It compiles every dependency again, without optimization since nothing runs the result
+vet-macos:
+	GOOS=darwin $(GO) vet -gcflags='all=-N -l -dwarf=false' ./...
 
 ## govulncheck: known vulnerabilities in the code that the relay's binary calls; it asks Go's database. It checks
 ## the standard library of the Go that builds the releases

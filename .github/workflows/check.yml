@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test, lint, govulncheck]
+        target: [test, lint, vet-macos, govulncheck]
     runs-on: ubuntu-latest
     timeout-minutes: 30
     steps:
