@@ -204,7 +204,7 @@ func TestAdoptWithDelete(t *testing.T) {
 
 // Rows don't show what was published. So the copy must be made behind a clean stop.
 func TestAdoptWithKeep(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -287,7 +287,7 @@ func TestAdoptRefuses(t *testing.T) {
 // The new cluster has got the tables by a subscription, which still runs: its rows would be published
 // twice.
 func TestAdoptASubscription(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFreshOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
@@ -427,7 +427,7 @@ func TestRestoredStream(t *testing.T) {
 
 // An outbox whose last events were emitted has no rows for them. It can be moved all the same, as docs/moving.md says.
 func TestAdoptAfterEmittedEvents(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -454,7 +454,7 @@ func TestAdoptAfterEmittedEvents(t *testing.T) {
 
 // Nor do the messages of a replay have the ids of rows: they are called <id>:<run>.
 func TestAdoptAfterAReplay(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -477,7 +477,7 @@ func TestAdoptAfterAReplay(t *testing.T) {
 // docs/moving.md, "To a new stream": what the first relay has published is not in the second stream, too. wait waits for a row
 // that was locked when its event was published.
 func TestNewStreamWhileARowIsLocked(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()

@@ -85,7 +85,7 @@ func TestRolesOfTheManualCanFollowTheAdvice(t *testing.T) {
 }
 
 func TestPageOffersRetryOnlyIfItsRoleMayRetry(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	g, asOwner := setupAsInTheManual(t)

@@ -14,7 +14,7 @@ import (
 )
 
 func TestAnyStreamWithEventsThatNobodyWants(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	for name, prefix := range map[string]string{"plain": "events", "mapped": "shop"} {
 		t.Run(name, func(t *testing.T) {
@@ -138,7 +138,7 @@ func TestAnyStreamWaitsWhileConsumersAreDenied(t *testing.T) {
 }
 
 func TestAnyStreamParksWhatCutsTheLink(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	way := topologies["leaf with a domain"]
 	way.config += "\nmax_payload: 65536"
 	b, _ := setupTopology(t, way)

@@ -124,7 +124,7 @@ func TestAnyStreamStoresAReusedID(t *testing.T) {
 
 // The clone is a restored snapshot, so its event has the id of the original's second one. It starts while the original's relay is down.
 func TestAnyStreamGetsTheEventsOfAClone(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.OwnPostgres(t, nil))
@@ -229,7 +229,7 @@ func TestAnyStreamSendsARowThatChangesBeforeItsMark(t *testing.T) {
 }
 
 func TestAnyStreamWithFaultyTables(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	b := setupOwnTenants(t)
 	b.useAnyStream(jetstream.StreamConfig{Duplicates: time.Hour})
 	testFaultyTables(b)
@@ -283,7 +283,7 @@ func TestAnyStreamMarksARefusingRowLater(t *testing.T) {
 }
 
 func TestAnyStreamParksAnUnprintableRow(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testUnprintableRow(t, setupAny(t, jetstream.StreamConfig{Duplicates: time.Hour}), false)
 }
 

@@ -15,7 +15,7 @@ func setupSkipping(t *testing.T, variables ...string) followed {
 }
 
 func TestAnyStreamDoesNotWaitForTheRecordOfASkip(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	for name, skip := range map[string]string{"marked": "sent = now()", "postponed": "due = 'infinity'"} {
 		t.Run(name, func(t *testing.T) {

@@ -309,7 +309,7 @@ func TestDevWithAnyStream(t *testing.T) {
 }
 
 func TestAnyStreamReplayChecksOnlyItsStreams(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	small := billStream
 	small.MaxMsgs = 1
 	b := setupAny(t, orderStream, small)

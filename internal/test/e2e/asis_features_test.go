@@ -107,7 +107,7 @@ func TestAsIsPayloadColumnIsAdded(t *testing.T) {
 }
 
 func TestAsIsSeveralTables(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	g := setupTextbook(t, `create schema t1; create table t1.box (like box including all); insert into t1.box (id) values (1)`, "TABLE=box,t*.box", "SUBJECT=events.{schema}")
 	g.migrate()
 	g.streaming()
@@ -156,7 +156,7 @@ func TestAsIsSwitchNeedsADrop(t *testing.T) {
 }
 
 func TestAsIsAdoptADump(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	g := setupTextbook(t, `insert into box (meta) values (null), (`+badHeaders+`)`)
 	g.env = g.with(g.asOwner())
 	g.expect(0, "", "migrate")

@@ -76,8 +76,7 @@ func (b *bundle) requireDone(mode string, ids []string) {
 // The rows that were there before the slot come first, while others are inserted,
 // and however often the relay is killed.
 func TestBackfillKilledAtRandomMoments(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "mark")
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete", "keep"} {
@@ -251,7 +250,7 @@ func TestBackfillKilledAtEachStep(t *testing.T) {
 // No timeout of the database ends what waits for the slot: the transaction that will
 // read the backlog, and the recorder's connection, which does nothing meanwhile.
 func TestBackfillOutlastsTimeouts(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgresSince(t, 17, nil), testenv.NATSOptions{}) // which has all of them
 	ids := b.insert(10)
@@ -277,7 +276,7 @@ func TestBackfillOutlastsTimeouts(t *testing.T) {
 
 // Commands take as long as they need, too, whatever the role's or the database's timeouts are.
 func TestCommandsOutlastTimeouts(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	requireLeaves(t, b.streaming())

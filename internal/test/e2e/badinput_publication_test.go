@@ -216,7 +216,7 @@ func TestPublicationExtendedBeneathARunningRelay(t *testing.T) {
 // relay ends by its name, and with the name back what was inserted meanwhile is
 // delivered, since the row still has it.
 func TestNeededColumnRenamedWhileRunning(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	for _, column := range []string{"payload", "event_type", "status", "created_at"} {
 		t.Run(column, func(t *testing.T) {
@@ -246,7 +246,7 @@ func TestNeededColumnRenamedWhileRunning(t *testing.T) {
 // A column that the table may lack is not taken for missing when it has another
 // name: the message would come without it.
 func TestColumnThatMayBeMissingRenamedWhileRunning(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()

@@ -88,7 +88,7 @@ func TestEachCatalogCanBeWithheld(t *testing.T) {
 }
 
 func TestQuoteAllIdentifiersChangesNothing(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setupUnmigrated(t)
 	b.exec(`alter database ` + pgx.Identifier{b.database()}.Sanitize() + ` set quote_all_identifiers = on`)

@@ -113,7 +113,7 @@ func TestParkingDoesNotPassToANewRow(t *testing.T) {
 
 // Each table has a row 1, and only one of them is replaced. Retention removes the new row, and not the report.
 func TestLostRowOfSeveralTables(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	g := setupTextbook(t, `create schema t1; create table t1.box (like box including all)`, "TABLE=box,t*.box", "SUBJECT=events.{schema}", "RETENTION=1h")
 	g.migrate()
 	r := g.streaming()

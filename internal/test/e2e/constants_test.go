@@ -53,7 +53,7 @@ func TestConstantHeaderOfBuiltInTable(t *testing.T) {
 }
 
 func TestVerifyAfterConstantHasChanged(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	g := setupTextbook(t, "", "PAYLOAD_COLUMNS=n,'1':v")
 	g.migrate()
 	g.publishAndStop(func() { g.exec(`insert into box (n) values (1)`) })

@@ -55,7 +55,7 @@ func TestCheckpointAdvancesWhileATriggerWaitsForARow(t *testing.T) {
 
 // After a lost slot, the start itself marks the rows whose messages it finds.
 func TestStartDoesNotWaitForATriggersRow(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	f := setupTally(t, "time", "", "FOLLOW=inserts")
 	f.crashWithUnrecorded(`insert into {} (id, payload) values (1, 'a')`, 1)
 	f.dropSlot()

@@ -194,7 +194,7 @@ func TestMessagesCutAndFlipped(t *testing.T) {
 // A transaction that says that it commits where no WAL is yet leaves no
 // checkpoint there: the next relay would skip every event up to it.
 func TestBeginBeyondTheEndOfWAL(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	c, through := b.corrupting()

@@ -172,7 +172,7 @@ func TestMigrateDeadlocksNoMigration(t *testing.T) {
 
 // The outcome of a replay waits for the locked table. Its row was published before, and not by a poller.
 func TestReplayDuringMigrationBlamesNoPoller(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	m := setupMigrated(t, migratedBox+"; create table box2 (like box including all)", statusMarker+";TABLE=box,box2", "public.box")
 	m.migrate()
 	r := m.streaming()

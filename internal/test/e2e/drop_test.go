@@ -13,7 +13,7 @@ import (
 
 // The publication has only the relay's tables, whatever has become of their names.
 func TestDropSeveralTables(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	b := setupOwnTenants(t)
 	b.create("t_c", "t_d")
 	b.exec(`create table gone (like ob including all)`)

@@ -255,7 +255,7 @@ func TestServerWithoutALeaderIsBehind(t *testing.T) {
 
 // Others publish large messages while the relay is down. It asks for no more of them at once than its link takes.
 func TestLargeMessagesOfOthersOnASlowLink(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

@@ -134,7 +134,7 @@ func TestSlotBringsRowsThatDoNotConvert(t *testing.T) {
 
 // The same rows, where they were there before the slot.
 func TestTableHasRowsThatDoNotConvert(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	eachEncoding(t, func(t *testing.T, encoding string) {
 		b := setupEncoded(t, encoding)
@@ -149,7 +149,7 @@ func TestTableHasRowsThatDoNotConvert(t *testing.T) {
 // An id that has such bytes names no row: the event is kept as a leftover, and others are
 // published. A list of pending rows can't have it, and the relay says how to find it.
 func TestIDThatDoesNotConvert(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	for _, encoding := range []string{"WIN1252", "WIN1253", "SQL_ASCII"} {
 		t.Run(encoding, func(t *testing.T) {

@@ -35,7 +35,7 @@ func TestJetStreamIsSwitchedOff(t *testing.T) {
 // So is whatever else about the relay's surroundings was right once: none of it
 // concerns what is to be published.
 func TestWhatWasRightBeforeIsWaitedFor(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})

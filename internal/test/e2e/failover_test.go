@@ -219,8 +219,7 @@ func TestFailoverThatLosesTransactions(t *testing.T) {
 // A standby can have all events of a backfill and of the slot behind it, and know only of the backfill's first batch.
 // What the relay has published since is found in the stream, and not published again.
 func TestFailoverDuringBackfill(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "mark")
+	testenv.Full(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "keep"} {
 		t.Run(mode, func(t *testing.T) {
@@ -260,8 +259,7 @@ func TestFailoverDuringBackfill(t *testing.T) {
 // The promoted server doesn't know which ids a sequence had given in lost transactions, and gives them again: to other
 // events, which are published.
 func TestIDsOfLostTransactionsAreUsedAgain(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "copied")
+	testenv.Full(t)
 	t.Parallel()
 	for _, slot := range []string{"copied", "missing"} {
 		t.Run(slot, func(t *testing.T) {

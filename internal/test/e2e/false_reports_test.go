@@ -20,8 +20,7 @@ func (b *bundle) limitStream(messages int64) {
 }
 
 func TestReplayOutlastsAJoiningTable(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "own")
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	boardCase{}.runInEachMode(t, func(t stage) {
@@ -42,7 +41,7 @@ func TestReplayOutlastsAJoiningTable(t *testing.T) {
 }
 
 func TestReplayNoticesASlotThatWasAdvancedUnseen(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFresh(t)

@@ -140,7 +140,7 @@ func (b *bundle) awaitRest() {
 // What a relay that was killed had still under way lands while its successor
 // matches the stream with the slot: behind what was matched, it is matched again.
 func TestLateCopiesLandWhileMatching(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -233,7 +233,7 @@ func TestForgedHeadersOfForeignMessages(t *testing.T) {
 }
 
 func TestForeignMessagesUnderLoad(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

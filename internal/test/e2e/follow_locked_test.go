@@ -13,8 +13,7 @@ import (
 
 // After a crash, neither the consumed messages nor their locked rows can be read. Only the row that has changed is sent again.
 func TestLockedRowsOfConsumedMessagesAfterCrash(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "mark")
+	testenv.Full(t)
 	t.Parallel()
 	for after, pending := range map[string]string{"mark": "box2 where sent is null", "delete": "box2"} {
 		t.Run(after, func(t *testing.T) {
@@ -39,7 +38,7 @@ func TestLockedRowsOfConsumedMessagesAfterCrash(t *testing.T) {
 
 // The row of a lost message is marked already, so no sweep would find it. The relay must wait for the lock.
 func TestLockedRowOfForgottenMessage(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	f := setupFollowed(t, "second table", "CONFIRM_DELAY=1h", noWindow)
 	f.loseSecondMessage()
 	unlock := f.holdOpen(`lock table box2`)
@@ -54,7 +53,7 @@ func TestLockedRowOfForgottenMessage(t *testing.T) {
 
 // With any, a start can't tell which unrecorded events are stored. It leaves those of a locked table to the sweep, whose ids differ.
 func TestLockedTableRepeatsUnrecordedEventsWithAnyStream(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	f := setupFollowed(t, "second table")
 	f.useAnyStream(jetstream.StreamConfig{Duplicates: time.Hour})
 	f.crashWithUnrecorded(`insert into {} (id, payload) values (1, 'unrecorded')`, 1)

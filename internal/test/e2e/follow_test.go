@@ -404,7 +404,7 @@ func TestFirstSweepStopsBeforeOldRows(t *testing.T) {
 
 // Events that were unrecorded at a crash are matched under the settings with which they were sent.
 func TestFollowChangesAfterCrash(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	f := setupFollowed(t, "time")
 	r := f.streaming("FOLLOW=inserts", "COLUMN_DUE_AT=")
@@ -571,7 +571,7 @@ func TestRowIsPendingAgainDuringItsReplay(t *testing.T) {
 
 // A start finds the late copy of a parked event and marks its row, and ends before the checkpoint has passed the copy.
 func TestRowIsPendingAgainAfterItsLateCopy(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setupFresh(t)
 	b.env["OUTBOX_FOLLOW"] = "rows"

@@ -155,8 +155,7 @@ func TestInsertAfterAGrantIsRead(t *testing.T) {
 }
 
 func TestLossInATableThatIsLockedAtTheStart(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "plain")
+	testenv.Full(t)
 	t.Parallel()
 	for name, second := range map[string]string{
 		"plain":       `create table box2 (like box including all)`,

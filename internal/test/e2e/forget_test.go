@@ -79,7 +79,7 @@ func TestBrokerForgetsWhatTheSlotStillHas(t *testing.T) {
 // Having gone back, the relay confirms again only what is stored again: what was
 // confirmed once says nothing now.
 func TestGoneBackAndInterrupted(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	f := &forgetful{bundle: setup(t)}
 	proxy := testenv.NewProxy(t, strings.TrimPrefix(f.nats.URL(), "nats://"))

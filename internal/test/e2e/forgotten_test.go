@@ -115,7 +115,7 @@ func TestStartOverKeepsItsDecision(t *testing.T) {
 }
 
 func TestStartOverWithoutTheRelaysTablesOrFollow(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	for variable, c := range map[string]struct{ says, status string }{
 		"TABLE=events,bills": {"stay unpublished", "pending"},
 		"FOLLOW=rows":        {"with OUTBOX_FOLLOW=rows, it publishes", "published"},

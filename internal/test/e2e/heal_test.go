@@ -13,8 +13,7 @@ import (
 // A slot that is lost again and again under load, with the relay killed before
 // that and while it heals: each event once.
 func TestSlotLostUnderLoad(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "mark")
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete"} {
@@ -113,7 +112,7 @@ func TestParkedByHand(t *testing.T) {
 
 // A batch does not outlive its checkpoint, whose row somebody has deleted.
 func TestBatchOfAnEarlierLife(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.insert(20_000)
@@ -276,8 +275,7 @@ func TestTwoRelaysHeal(t *testing.T) {
 // A backfill has its list, and then events are skipped, by the publication or by the slot. The relay that finds
 // this out dies before it has another list. The next one doesn't continue with the old one, which lacks those events.
 func TestPassedOverWhileABackfillHasItsList(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "slot")
+	testenv.Full(t)
 	t.Parallel()
 	for what, pass := range map[string]func(b *bundle) []string{
 		"publication": func(b *bundle) []string {
@@ -335,7 +333,7 @@ func TestBackfillIsTurnedOff(t *testing.T) {
 // Events that overtook others, as the stream tells at the start, are not sent
 // again, wherever the relay is killed while it sends the others.
 func TestOvertakenAndKilled(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.DetectRaces(t)
 	testenv.OneVersion(t)
 	t.Parallel()

@@ -142,7 +142,7 @@ func TestIDsRecurAfterASnapshotRestore(t *testing.T) {
 
 // The events that a restore has lost were consumed. Their sequences are not those of the events that came after it.
 func TestSnapshotRestoreOnAWorkQueue(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.OwnPostgres(t, nil))
@@ -181,7 +181,7 @@ func TestDuplicateOfAnotherOutbox(t *testing.T) {
 
 // The snapshot is from the middle of a backfill, and the stream has later events of the slot, too.
 func TestRestoreIntoAnUnfinishedBatch(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.OwnPostgres(t, nil))

@@ -189,8 +189,7 @@ func (l *life) requireRepair(number string, args ...string) message {
 // After a life without a loss, verify finds nothing and a repair sends nothing. A loss that is then planted is found, and the repair that verify
 // names restores exactly that event. LIVES says how many lives there are, and LIVES_SEED which is the first.
 func TestVerifyLives(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "1") // this life repairs a hole next to a purge
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	first := testenv.Number[uint64](t, "LIVES_SEED", 1)

@@ -20,8 +20,7 @@ func (b *bundle) holdNamedLock(sql string) (holder string, release func(string))
 func unwrap(text string) string { return strings.Join(strings.Fields(text), " ") }
 
 func TestLongLockThatDelaysOnlyMarks(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "mark")
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	const buildIndex = `create index on events (event_type)`
@@ -82,7 +81,7 @@ func TestLongLockThatDelaysOnlyMarks(t *testing.T) {
 
 // An event after a parked one waits until that is recorded.
 func TestEventsBehindALockAreLate(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupAlone(t, nil)

@@ -118,8 +118,7 @@ func (p *pair) standbyFirst() string {
 // A second relay takes over on the old primary, and the failover loses its claim. Its late copies must not take the
 // sequences of the new primary's events, which would then overtake each other.
 func TestFailoverThatLosesAClaim(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "the first relay keeps running")
+	testenv.Full(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ stopsCleanly, losesSlot bool }{
 		"the first relay keeps running":      {},

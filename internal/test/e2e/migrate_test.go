@@ -275,8 +275,7 @@ func TestMigrateLeavesADroppedTriggerIfTheApplicationGivesIDs(t *testing.T) {
 
 // The blue/green recipe of docs/moving.md, with either way to create the new cluster's tables.
 func TestMigrateAfterASubscription(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "dump")
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for name, createTables := range map[string]func(blue, green *bundle){

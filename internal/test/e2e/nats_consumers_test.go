@@ -143,7 +143,7 @@ func TestConsumerAheadIsReportedUntilItIsRecreated(t *testing.T) {
 }
 
 func TestAcceptedConsumerStaysAccepted(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	runInBothModes(t, func(t *testing.T, mode string) {
 		c := setupCrashing(t, testenv.OldestNATS, "STREAM_MODE="+mode)
 		r := c.putConsumerAhead()
@@ -158,7 +158,7 @@ func TestAcceptedConsumerStaysAccepted(t *testing.T) {
 
 // The stream loses only another publisher's messages, so a running relay has no reason to stop.
 func TestConsumerAheadIsFoundAtAReconnect(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	runInBothModes(t, func(t *testing.T, mode string) {
 		c := setupCrashing(t, testenv.OldestNATS, "STREAM_MODE="+mode)
 		c.createConsumer(jetstream.ConsumerConfig{Durable: "neighbour", FilterSubject: "events.other"})
@@ -216,7 +216,7 @@ func TestRefillExcusesConsumerOnlyIfItIsExact(t *testing.T) {
 
 // The stream has room for only a part of the lost events, and the relay is killed while it waits.
 func TestRefillIsWatchedAcrossACrash(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, isExact := range []bool{true, false} {

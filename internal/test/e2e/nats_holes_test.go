@@ -150,7 +150,7 @@ func TestLostEndIsReportedAtAStart(t *testing.T) {
 }
 
 func TestLostEndOfLargeEventsInSeveralTables(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupTenants(t, 1)

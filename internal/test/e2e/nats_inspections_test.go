@@ -225,7 +225,7 @@ func TestUnreadableLastMessageBehindALeafNode(t *testing.T) {
 
 // The list of consumers never arrives. The log says whether the start has waited for it.
 func TestStartWaitsForConsumersOnlyIfTheyCouldSkip(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	stop := func(b *bundle) { requireLeaves(b, b.streaming()) }

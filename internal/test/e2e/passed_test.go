@@ -43,7 +43,7 @@ func (b *bundle) requireNothingWrong() {
 
 // The oldest of 20,000 rows, and a row of another table, whose id must name that table.
 func TestPassedRowsOfSeveralTables(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setupTenants(t, 1)
 	b.forgetFailures()
@@ -58,7 +58,7 @@ func TestPassedRowsOfSeveralTables(t *testing.T) {
 
 // Rows that OUTBOX_BACKFILL=false has left out are no problem, also after a restart. A row that is pending again is one.
 func TestPassedRowsBesideRowsLeftOut(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	g := setupTextbook(t, `insert into box default values`, "BACKFILL=false")
 	g.migrate()
 	r := g.streaming()
@@ -76,7 +76,7 @@ func TestPassedRowsBesideRowsLeftOut(t *testing.T) {
 
 // With delete, in partitions, and with an id that needs quotes: a row came back without an insert that the slot shows.
 func TestPassedRowsInPartitions(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	g := setupGuest(t, `create table box (id text primary key, payload jsonb default '{}', done timestamptz) partition by hash (id);
 		create table box_0 partition of box for values with (modulus 2, remainder 0);

@@ -259,7 +259,7 @@ func (f *forgetful) interruptRefill() (r *testenv.Relay, ids []string) {
 }
 
 func TestRefillSurvivesACrashAndASecondCut(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for name, cutsAgain := range map[string]bool{"crash": false, "second cut": true} {
@@ -283,7 +283,7 @@ func TestRefillSurvivesACrashAndASecondCut(t *testing.T) {
 // The second cut takes all messages that the first refill has sent, and their rows are deleted. Only the rest of that refill has a
 // row that can fill their sequences.
 func TestRefillFillsSequencesWithRowsOfAnEarlierCut(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	f := &forgetful{bundle: setupFresh(t)}

@@ -104,7 +104,7 @@ func unobstruct(create string) string {
 // Where Postgres refuses every outcome, the relay publishes all the same, and Postgres is
 // not flooded with statements that fail.
 func TestEveryOutcomeIsRefused(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`create function obstruct() returns trigger as $$ begin raise exception 'none'; end $$ language plpgsql;
@@ -164,7 +164,7 @@ func TestForeignKeyHoldsARow(t *testing.T) {
 
 // Retention skips a row that Postgres keeps from being removed.
 func TestForeignKeyHoldsAnOldRow(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`create table orders (id int generated always as identity primary key, event text references events (id))`)

@@ -87,8 +87,7 @@ func TestPastedStatementsKeepWaitingEvents(t *testing.T) {
 }
 
 func TestAdoptAfterMissedRows(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "lost, mark")
+	testenv.Full(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ mode, before, after, says, ids string }{
 		"publication":  {"keep", `alter publication outbox_relay drop table box`, `alter publication outbox_relay add table box`, "the slot keeps", "1 3 4"},

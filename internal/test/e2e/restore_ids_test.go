@@ -11,7 +11,7 @@ import (
 
 // Each table publishes three events. Then its sequence is set back, as by a restore, and the test runs what adopt has printed.
 func TestPrintedSetvalIsSafeForEverySequence(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	const plain = "bigint default nextval('ids')"
 	for name, c := range map[string]struct {

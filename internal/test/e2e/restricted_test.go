@@ -30,8 +30,7 @@ func (b *bundle) promoteWithoutHistory(timeline int) {
 }
 
 func TestTimelineWithoutHistory(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "AFTER_PUBLISH=mark")
+	testenv.Full(t)
 	t.Parallel()
 	for _, c := range []struct{ setting, flag string }{
 		{"AFTER_PUBLISH=keep", "--stream-end"},
@@ -67,7 +66,7 @@ func TestTimelineWithoutHistory(t *testing.T) {
 }
 
 func TestCommandsDoNotTrustTheLSNOfAMessage(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	for _, wrong := range []string{"0/1", "FFFF/0"} {
 		t.Run(wrong, func(t *testing.T) {

@@ -282,7 +282,7 @@ func TestRetryKilledAtEachStep(t *testing.T) {
 
 // Killed again and again in the middle of a replay: each of its messages once.
 func TestReplayKilledAtRandomMoments(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.DetectRaces(t)
 	testenv.OneVersion(t)
 	t.Parallel()

@@ -30,7 +30,7 @@ func setupLeftOutRows(t *testing.T, variables ...string) (guest, *testenv.Relay)
 }
 
 func TestLeftOutRowsStaySoAfterARewrite(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	g, _ := setupLeftOutRows(t, "COLUMN_CREATED_AT=made")
 	g.rewrite("box")
 	g.exec(`grant select on box to public`) // this and the vacuum replace the table's row in pg_class

@@ -87,7 +87,7 @@ func TestNoMessageStopsAnEstablishedRelay(t *testing.T) {
 }
 
 func TestCloneStopsBesideItsOriginal(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.OwnPostgres(t, nil))

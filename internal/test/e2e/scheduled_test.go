@@ -161,7 +161,7 @@ func TestRowThatTheSweepMisses(t *testing.T) {
 }
 
 func TestScheduledRowsInPartitionsWithDelete(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	g := setupSchedule(t, `create table box (id serial primary key, payload jsonb default '{}', made timestamptz default now(), due bigint) partition by hash (id);
 		create table box_0 partition of box for values with (modulus 2, remainder 0);
 		create table box_1 partition of box for values with (modulus 2, remainder 1)`, "COLUMN_PUBLISHED_AT=", "AFTER_PUBLISH=delete")
@@ -183,7 +183,7 @@ func TestScheduledRowsInPartitionsWithDelete(t *testing.T) {
 }
 
 func TestScheduledRowsOfSeveralBuiltInTables(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setupTenants(t, 1)
 	b.forgetFailures()

@@ -42,7 +42,7 @@ func setupLostSession(t *testing.T, crashes bool, insert string, variables ...st
 }
 
 func TestFailoverLosesAChangeOfTheMessage(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	const change = "PAYLOAD_COLUMNS=id,payload"
 	f, p := setupLostSession(t, false, `insert into {} (id, payload) values (1, 'a'), (2, 'b')`)
 	r := f.streaming(change)
@@ -81,7 +81,7 @@ func (f followed) awaitEventOfRow(id string) {
 }
 
 func TestFailoverLosesAChangeOfTheMarker(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	const remedy = "adopt --stream-end"
 	f := loseChangeOfMarker(t)
 	said := f.expect(1, remedy, "doctor", fewerPendingValues)

@@ -19,8 +19,7 @@ func (f followed) startSpareWith(changes ...string) (*testenv.Relay, string) {
 }
 
 func TestSpareForeseesRefusals(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "a new marker")
+	testenv.Full(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		before, after []string
@@ -75,7 +74,7 @@ func TestSpareThatWasReadyTakesOver(t *testing.T) {
 }
 
 func TestSpareTakesOverFromAnyAfterACrash(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	f := setupChanging(t)
 	f.declareStream(jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events"}})
 	old := f.streaming("STREAM_MODE=any")

@@ -32,7 +32,7 @@ func TestJoiningTableIsBackfilledAlone(t *testing.T) {
 }
 
 func TestCrashInTheBackfillOfAJoiningTable(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.DetectRaces(t)
 	f := setupChanging(t, "FOLLOW=inserts", "AFTER_PUBLISH=keep")
 	f.publishAndLeave("kept")
@@ -52,7 +52,7 @@ func TestCrashInTheBackfillOfAJoiningTable(t *testing.T) {
 
 // The slot has the new table's row ahead of the row whose message is gone. That message must not count as the new table's event.
 func TestTableJoinsAfterCrashWithConsumedMessages(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupTenants(t, 1)
@@ -98,7 +98,7 @@ func TestTableJoinsAfterCrashInAReplay(t *testing.T) {
 }
 
 func TestJoinIsNoDamageWithoutBackfills(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	f := setupChanging(t, "FOLLOW=inserts", "BACKFILL=false", "TABLE=box,box*")
 	join := func(table string) {
 		f.exec(`create table ` + table + ` (like box including all)`)
@@ -139,7 +139,7 @@ func TestTableThatIsTakenOutIsReported(t *testing.T) {
 
 // OUTBOX_BACKFILL=false is for the rows of a new table. Those of a table that was away are missed events.
 func TestTableThatReturnsWithoutBackfillIsReported(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	f := setupChanging(t, "FOLLOW=inserts", "BACKFILL=false", "TABLE=box,box*")
 	f.exec(`create table box2 (like box including all); insert into box2 (id, payload) values (1, 'left out')`)
 	f.migrate()

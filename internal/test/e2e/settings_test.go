@@ -202,7 +202,7 @@ func TestBackfillLeavesRowsOfFormerSettings(t *testing.T) {
 }
 
 func TestKeptRowsStopTheFirstSweep(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	f := setupChanging(t, "FOLLOW=inserts", "AFTER_PUBLISH=keep")
 	f.publishAndLeave("a")
 	f.upsert(2, "b")
@@ -242,8 +242,7 @@ func (f followed) crashWithUnrecorded(insert string, messages uint64) {
 }
 
 func TestCrashAndThenAnotherMessage(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "inserts")
+	testenv.Full(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		variables []string
@@ -268,8 +267,7 @@ func TestCrashAndThenAnotherMessage(t *testing.T) {
 
 // A row that is locked when its event is stored gets its outcome later. A row of a savepoint has another xmin than its transaction.
 func TestOutcomeWaitsAcrossAnotherMessage(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "FOLLOW=inserts AFTER_PUBLISH=mark")
+	testenv.Full(t)
 	t.Parallel()
 	for variables, pending := range map[string]string{
 		"FOLLOW=inserts AFTER_PUBLISH=delete": "box",
@@ -356,7 +354,7 @@ func TestCrashAndThenOtherEvents(t *testing.T) {
 }
 
 func TestCrashAndThenOtherIDs(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	f := setupChanging(t, "FOLLOW=inserts")
 	f.crashWithUnrecorded(`insert into {} (id, payload) values (7, 'a')`, 1)
 	requireEnd(t, f.start("COLUMN_ID=other_id"), 1, "another OUTBOX_COLUMN_ID")

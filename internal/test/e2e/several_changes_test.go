@@ -129,7 +129,7 @@ func TestSetRenames(t *testing.T) {
 
 // A clean stop has left an outcome waiting, whose id has the table's old name.
 func TestSetRenameWhileAnOutcomeWaits(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete"} {
 		t.Run(mode, func(t *testing.T) {
@@ -152,7 +152,7 @@ func TestSetRenameWhileAnOutcomeWaits(t *testing.T) {
 
 // A clean stop has left a batch unfinished, whose ids have the table's old name.
 func TestSetRenameDuringABatch(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	b := setupOwnTenants(t)
 	requireLeaves(t, b.streaming())
 	b.exec(`insert into t_a.ob (id, aggregate_type, event_type, payload, status) values (7, 'order', 'placed', '{}', 'failed');
@@ -201,7 +201,7 @@ func TestSetChangesAfterCrash(t *testing.T) {
 
 // The slot's events are published although their tables have gone, also of one that no relay has ever seen.
 func TestSetLosesTablesWhileDown(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	b := setupOwnTenants(t)
 	requireLeaves(t, b.streaming())
 	b.create("t_c")
@@ -217,7 +217,7 @@ func TestSetLosesTablesWhileDown(t *testing.T) {
 }
 
 func TestSetReportsReplacedFirstTable(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	b := setupOwnTenants(t)
 	requireLeaves(t, b.streaming("TABLE=public.ob"))
 	b.add("ob")
@@ -228,8 +228,7 @@ func TestSetReportsReplacedFirstTable(t *testing.T) {
 
 // A locked table with a retry delays neither the backfill, the outcomes nor the retention of the others, and catches up.
 func TestSetWithLockedTable(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "t_a.ob")
+	testenv.Full(t)
 	t.Parallel()
 	for _, locked := range []string{"public.ob", "t_a.ob"} {
 		t.Run(locked, func(t *testing.T) {
@@ -259,7 +258,7 @@ func TestSetWithLockedTable(t *testing.T) {
 
 // Tables with faults and an unrelated one stop no other, also at a start, and no restart is needed after the fix.
 func TestSetWithFaultyTables(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	b := setupOwnTenants(t)
 	testFaultyTables(b)
 }
@@ -281,7 +280,7 @@ func testFaultyTables(b *ownTenants) {
 }
 
 func TestSetStartsWithoutUsage(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupTenants(t, 2)

@@ -242,7 +242,7 @@ func TestCommandsOfSeveralTables(t *testing.T) {
 // docs/several-tables.md: the relay has OUTBOX_SUBJECT=events.{schema}.…, and to add a tenant, one runs migrate with its table in the
 // list. Everything else of the environment is the relay's.
 func TestTenantJoinsByTheRelaysEnvironment(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setupTenants(t, 0)
 	subject := "SUBJECT=events.{schema}.{aggregate_type}.{event_type}"
@@ -256,7 +256,7 @@ func TestTenantJoinsByTheRelaysEnvironment(t *testing.T) {
 
 // A table joins before the relay's role may use it: the others continue, and its own events come once the role may.
 func TestTenantJoinsWithoutGrants(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setupTenants(t, 0)
 	r := b.streaming(noWindow)
@@ -281,7 +281,7 @@ func TestTenantJoinsWithoutGrants(t *testing.T) {
 
 // The first events of a table that joins are published, also those without a row, which no table has.
 func TestTenantJoinsAndEmits(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setupTenants(t, 0)
 	r := b.streaming(noWindow)
@@ -370,7 +370,7 @@ func TestTenantTakesRightsAway(t *testing.T) {
 // One tenant's table that the relay may not read or write, or whose rows are hidden from it, stops no other: not at a start either,
 // nor while another table joins. Once the relay may, nothing is missing, and nothing is published twice.
 func TestTenantWithoutRightsOverStarts(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setupTenants(t, 3)
 	r := b.streaming(noWindow)

@@ -55,7 +55,7 @@ func TestSlowLinkToNATS(t *testing.T) {
 // A stop ends within the grace also while a large event is on its way for minutes. The next start publishes
 // it, once.
 func TestStopOnASlowLink(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b, network, r := distant(t, "SHUTDOWN_GRACE=1s")

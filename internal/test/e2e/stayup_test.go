@@ -59,7 +59,7 @@ func (b *bundle) requireResumes(r *testenv.Relay) {
 }
 
 func TestSidecarOutlastsDeletedStream(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	b := setupSidecar(t)
 	r := b.streaming()
 	b.requireStatus("published", b.insert(1))

@@ -252,7 +252,7 @@ func TestTableFailsAloneInABatch(t *testing.T) {
 
 // The inserts are small, so only reading the rows shows that they don't fit into memory together.
 func TestGrownRowsOfSeveralTablesKeepTheirOrder(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	c := setupCounted(t, plainBoxes, 5, "FOLLOW=rows")

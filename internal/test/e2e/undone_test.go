@@ -61,8 +61,7 @@ func TestPendingRowsFromBeforeARestartAreNoLoss(t *testing.T) {
 }
 
 func TestLockAtTheStartAfterARestore(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "phantom_events")
+	testenv.Full(t)
 	t.Parallel()
 	for kind, heldUntil := range map[string]string{"phantom_events": "trying again to check it", "restore_unchecked": "continuing without checking"} {
 		t.Run(kind, func(t *testing.T) {

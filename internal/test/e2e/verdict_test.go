@@ -54,7 +54,7 @@ func TestLostEventsWithoutRowsCanBeAccepted(t *testing.T) {
 }
 
 func TestLaterBackfillReportsTheRowsLeftOut(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	g := setupTextbook(t, `insert into box default values`, "AFTER_PUBLISH=delete")
 	g.migrate()
 	r := g.streaming("AFTER_PUBLISH=keep", "BACKFILL=false")
@@ -163,7 +163,7 @@ func TestShippedPermissionsAllowAllOfDoctor(t *testing.T) {
 }
 
 func TestStreamLostTwiceIsRepairedWhole(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	requireLeaves(t, b.loseStreamAndAdopt())
 	b.loseStreamAndAdopt()

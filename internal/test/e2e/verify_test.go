@@ -110,7 +110,7 @@ func TestVerifyFindsEachKind(t *testing.T) {
 }
 
 func TestVerifyApplicationTables(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for name, variables := range map[string][]string{
@@ -222,7 +222,7 @@ func TestVerifyUnderLoad(t *testing.T) {
 }
 
 func TestVerifySeveralTables(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupTenants(t, 1)

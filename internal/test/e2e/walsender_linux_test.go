@@ -143,7 +143,7 @@ func TestWalsenderHearsFromTheRelay(t *testing.T) {
 // A walsender that ends while nothing is read, since NATS is down, is noticed: the relay
 // says why the session ended, and holds the slot again.
 func TestWalsenderEndsWhileNATSIsDown(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -228,8 +228,7 @@ func socketDir(t *testing.T) string {
 
 // The slot is held on every way to Postgres, and whatever limits are set there.
 func TestSlotIsHeldOnEveryPath(t *testing.T) {
-	testenv.CI(t)
-	testenv.OneVariant(t, "limits of 1 s")
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for name, settings := range limits {
