@@ -4,12 +4,12 @@ package main
 var brokenCommitGate = []guardedFault{
 	{
 		fault{"commit gate: an invisible transaction is admitted", recording + "gate.go",
-			"return commit < admitted.before && admitted.snapshot.Visible(xid)", "return commit < admitted.before"},
-		wholeHistories,
+			"return commit < a.before && a.snapshot.Visible(xid)", "return commit < a.before"},
+		guard{"internal/relay/recording", "TestAdmittedCommits"},
 	},
 	{
 		fault{"commit gate: a visible commit counts as replicated", recording + "gate.go", "if view.HasStandbys {", "if false {"},
-		wholeHistories,
+		guard{"internal/relay/recording", "TestAdmittedCommits"},
 	},
 	{
 		fault{"commit gate: a cancelled wait counts as the standbys' answer", recording + "gate.go", " || g.conn.hasCancelledWait", ""},
