@@ -243,7 +243,7 @@ func TestZombieRecordsNothing(t *testing.T) {
 			before := b.whole()
 			_, advanced := zombie.Advance(t.Context(), step, outcomes(ids...))
 			_, recorded := zombie.Record(t.Context(), outcomes(ids...))
-			_, held := zombie.Record(t.Context(), checkpoint.Outcomes{Items: outcomes(ids...).Items, Hold: checkpoint.Tables{"": true}})
+			_, held := zombie.Record(t.Context(), checkpoint.Outcomes{Items: outcomes(ids...).Items, AsLeftovers: checkpoint.Tables{"": true}})
 			_, _, written := zombie.WriteLeftovers(t.Context(), []checkpoint.Leftover{{ID: ids[0], Outcome: "published"}})
 			for name, err := range map[string]error{
 				"advance":         advanced,
@@ -559,7 +559,7 @@ func TestLandedWithoutRow(t *testing.T) {
 func TestStoredLeftovers(t *testing.T) {
 	b := setup(t)
 	s, _ := b.begun("relay")
-	_, err := s.Record(t.Context(), checkpoint.Outcomes{Hold: checkpoint.Tables{"": true}, Items: []tracker.Item{{ID: []byte("a"), Outcome: tracker.Stored},
+	_, err := s.Record(t.Context(), checkpoint.Outcomes{AsLeftovers: checkpoint.Tables{"": true}, Items: []tracker.Item{{ID: []byte("a"), Outcome: tracker.Stored},
 		{ID: []byte("b"), Outcome: tracker.Parked, Rejected: &tracker.Rejected{Reason: "too large"}}}})
 	b.must(err)
 	stored, err := s.StoredLeftovers(t.Context(), []string{"a", "b", "c"})

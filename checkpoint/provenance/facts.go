@@ -21,10 +21,10 @@ type Facts struct {
 	SourceNames *SourceNames `json:"source_names,omitempty"`
 	Tables      []Table      `json:"tables,omitempty"`
 	Losses      []Loss       `json:"losses,omitempty"`
-	// Holes, ConsumersAhead and Refill are the findings of package audit. Each has its own key, which an older release leaves alone.
+	// Holes, ConsumersAhead and ConsumerWatch are the findings of package audit. Each has its own key, which an older release leaves alone.
 	Holes          []Hole          `json:"holes,omitempty"`
 	ConsumersAhead []ConsumerAhead `json:"consumers_ahead,omitzero"`
-	Refill         *Refill         `json:"refill,omitempty"`
+	ConsumerWatch  *ConsumerWatch  `json:"refill,omitempty"`
 	// UncheckedMessages has the sequences at which the audit couldn't finish its search for a hole.
 	UncheckedMessages []uint64 `json:"unchecked_messages,omitzero"`
 	// ConsumersAccepted is when an operator last accepted ConsumersAhead. Unlike Accepted, no repair sets it.

@@ -117,7 +117,7 @@ func (r *RelayWatch) HasCarriedOut(run string, asked outbox.Asked) bool {
 
 // Mark writes a mark, and returns where it ends.
 func (r *RelayWatch) Mark(ctx context.Context) (pglogrepl.LSN, error) {
-	return postgres.WriteMark(ctx, r.conn)
+	return postgres.RequestCatchUp(ctx, r.conn)
 }
 
 // Await looks at the relay until isDone says so, or fails. It repeats the mark while a relay runs.

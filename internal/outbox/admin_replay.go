@@ -151,7 +151,7 @@ func (t Table) AskReplay(ctx context.Context, conn *pgx.Conn, run string, ids []
 		return asked, fmt.Errorf("ask for a replay: %w", err)
 	}
 	var start, end string
-	// The function's own result can't be trusted: see postgres.WriteMark.
+	// The function's own result can't be trusted: see postgres.RequestCatchUp.
 	err = conn.QueryRow(ctx, `select pg_catalog.pg_current_wal_insert_lsn()::text
 		from `+t.own("outbox_relay_ask")+`(pg_catalog.to_regclass($1), $2::pg_catalog.text)`, t.String(), string(content)).Scan(&start)
 	// The first statement has committed, so its transaction ends at or before the present end of WAL.

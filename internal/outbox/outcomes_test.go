@@ -26,7 +26,7 @@ func TestLargePayloadIsNotKept(t *testing.T) {
 		s := b.claimed()
 		e := event.Event{ID: []byte("gone"), EventType: []byte("created"), Payload: []byte(text)}
 		items := []tracker.Item{{ID: e.ID, Outcome: tracker.Parked, Rejected: &tracker.Rejected{Event: e, Reason: "too large"}}}
-		_, err := s.Record(t.Context(), checkpoint.Outcomes{Items: items, Hold: checkpoint.Tables{"": true}})
+		_, err := s.Record(t.Context(), checkpoint.Outcomes{Items: items, AsLeftovers: checkpoint.Tables{"": true}})
 		b.must(err)
 		kept := get[string](b, `select event::text from outbox_relay_leftovers where id = 'gone'`)
 		want := fmt.Sprintf(`"left_out": {"payload": %d}`, len(text))

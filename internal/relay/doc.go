@@ -21,7 +21,7 @@
 //   - A clean stop is the checkpoint's record that no event after it was sent.
 //   - A round is one turn of the recorder, which confirms earlier LSNs and then records the next outcomes.
 //   - A mark is a row's status "published". It is also a message in WAL that a command such as wait asks the relay to reach
-//     (postgres.WriteMark). When the relay reads one, it records its position at once.
+//     (postgres.RequestCatchUp). When the relay reads one, it records its position at once.
 //   - The fingerprint is a value that changes whenever somebody alters the publication. The recorder's comparison checks it.
 //   - The roster is the checkpoint's list of the relay's tables, if there are several.
 //   - The window has the events that were sent and have no outcome.

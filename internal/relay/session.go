@@ -97,7 +97,7 @@ func (r *Relay) newSession(conns *endpoints.Conns, from startup.Point) *session 
 		{Step: s.recorder.EmitDeferred, Wake: s.recorder.DeferredAdded()},
 		{Step: s.pipeline.ReleaseFollowers, Wake: s.pipeline.ReleaseWanted()},
 		{Step: s.guard.Guard},
-		{Step: s.auditor.JudgeRefill, Wake: s.auditor.VerdictDue()},
+		{Step: s.auditor.JudgeWatch, Wake: s.auditor.VerdictDue()},
 		{Step: s.auditor.Recheck},
 		{Step: s.auditor.CheckForLoss},
 		{Step: s.observe},

@@ -59,15 +59,15 @@ type Auditor struct {
 	unanswered   unansweredRequests
 	// verdictDue has a buffer of one.
 	verdictDue chan struct{}
-	// storingRefill is held from a change of refill until that is stored. It is taken before mu.
-	storingRefill sync.Mutex
+	// storingWatch is held from a change of watch until that is stored. It is taken before mu.
+	storingWatch sync.Mutex
 
 	// mu guards the fields below.
 	mu sync.Mutex
 	// last is the event with the highest sequence so far.
-	last   storedEvent
-	refill provenance.Refill
-	// isShifted says that a sequence of the refill may have gone to a different event.
+	last  storedEvent
+	watch provenance.ConsumerWatch
+	// isShifted says that a sequence of the watch may have gone to a different event.
 	isShifted bool
 	// reading is the result of the last loss check. It is zero after an interruption.
 	reading sink.MissingSequences
@@ -97,7 +97,7 @@ func New(config Config) *Auditor {
 	for _, sequence := range config.Facts.UncheckedMessages {
 		a.unchecked[sequence] = 0
 	}
-	a.resumeRefill(config.Facts.Refill)
+	a.resumeWatch(config.Facts.ConsumerWatch)
 	return a
 }
 
@@ -111,7 +111,7 @@ func (a *Auditor) NoteStored(s window.Stored) {
 	if s.Sequence > a.last.sequence {
 		a.last = storedEvent{sequence: s.Sequence, id: append(a.last.id[:0], s.Event.ID...), run: s.Event.Run}
 	}
-	if s.Sequence <= a.refill.Until {
-		a.noteRefilled(s)
+	if s.Sequence <= a.watch.Until {
+		a.noteResent(s)
 	}
 }

@@ -48,7 +48,7 @@ func (a *Auditor) InspectOwnStream(ctx context.Context, stream sink.OwnStream) e
 func (a *Auditor) canConsumersSkip(stream sink.OwnStream) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return stream.HasOtherPublishers || a.refill.Until > 0 || a.config.MayReuseSequences && !a.hasInspected
+	return stream.HasOtherPublishers || a.watch.Until > 0 || a.config.MayReuseSequences && !a.hasInspected
 }
 
 // InspectEnd is the first half of InspectOwnStream, for a sender that is about to move past the last acknowledged message. All calls

@@ -91,7 +91,7 @@ func (a *Auditor) judgeConsumers(ctx context.Context, stream string, found []str
 	}
 	// A consumer skips nothing if resent events get their old sequences. The audit can confirm that only before the first is sent.
 	if time.Now().Before(deadline) {
-		if found, err = a.watchRefill(ctx, found); err != nil {
+		if found, err = a.watchConsumers(ctx, found); err != nil {
 			return nil, err
 		}
 	}

@@ -44,9 +44,8 @@ type SweptRows interface {
 	//
 	// If find is nil, SweepRows only lets the slot catch up.
 	SweepRows(ctx context.Context, find func() (idsByTable [][]string), write func(prefix, content string) error) (int, error)
-	// TakeMark reports whether the slot has delivered a mark since the last call. A mark is a WAL message by which a command
-	// such as `outbox-relay wait` asks the relay to catch up.
-	TakeMark() bool
+	// TakeCatchUp reports whether the slot has delivered a catch-up request (see postgres.CatchUpPrefix) since the last call.
+	TakeCatchUp() bool
 }
 
 // Sweeper periodically queries the tables for pending rows that the slot doesn't deliver, and passes them to the pipeline.
@@ -166,7 +165,7 @@ func (s *Sweeper) sweepTables(ctx context.Context) (published int, err error) {
 // the error and returns the rows of the other tables.
 func (s *Sweeper) findRows(ctx context.Context) (found [][]string) {
 	board := s.conns.Report.Board
-	isAwaited := s.rows.TakeMark()
+	isAwaited := s.rows.TakeCatchUp()
 	began := time.Now()
 	due := slices.DeleteFunc(slices.Clone(s.tables), func(t *sweptTable) bool { return !isAwaited && began.Add(sweepEvery/2).Before(t.next) })
 	s.searchFairly(ctx, due)

@@ -19,7 +19,7 @@
 // # Following rows
 //
 // With OUTBOX_FOLLOW=rows, whether an insert is an event still depends only on WAL. Its row is read after a snapshot that sees its
-// transaction, in the same query as the commit gate's (follower.go). A row that isn't sent can be a barrier.
+// transaction, in the same query as the commit gate's (rowreader.go). A row that isn't sent can be a barrier.
 //
 // Marks, leftovers and failures carry a digest of message and due time (package rowversion), and lapse if the row has another. An
 // unchanged xmin is a quicker proof.

@@ -41,10 +41,10 @@ func TestTooManyPostponedAggregatesHoldUpAll(t *testing.T) {
 }
 
 func TestHeldEventKeepsItsMemoryUnlessThatIsFarTooLarge(t *testing.T) {
-	var held heldEvent
-	for _, step := range []struct{ size, want int }{{10, heldMemory}, {1 << 20, 1 << 20}, {1 << 18, 1 << 20}, {10, heldMemory}} {
-		held.hold(&event.Event{Payload: make([]byte, step.size)}, nil, "")
-		if got := cap(held.memory); got != step.want {
+	var last lastEvent
+	for _, step := range []struct{ size, want int }{{10, keptMemory}, {1 << 20, 1 << 20}, {1 << 18, 1 << 20}, {10, keptMemory}} {
+		last.keep(&event.Event{Payload: make([]byte, step.size)}, nil, "")
+		if got := cap(last.memory); got != step.want {
 			t.Errorf("%+v: it has %d bytes", step, got)
 		}
 	}

@@ -126,9 +126,9 @@ func New(c Config) *Pipeline {
 	p.hasRegularPublisher.Store(c.HasRegularPublisher)
 	p.others.Store(&c.Checkpoint.Others)
 	p.sender = c.NewSender(p)
-	var rows *follower
+	var rows *rowReader
 	if columns.FollowsRows {
-		rows = &follower{publisher: p, rows: c.CommittedRows, report: c.Report, sent: &p.sent, readLimit: pageInserts,
+		rows = &rowReader{publisher: p, rows: c.CommittedRows, report: c.Report, sent: &p.sent, readLimit: pageInserts,
 			duplicateWindow: c.DuplicateWindow, recordedBefore: c.RecordedBefore,
 			changes: changes{rows: c.CommittedRows, earlier: c.Earlier, stored: c.Changes}}
 	}
@@ -140,12 +140,12 @@ func New(c Config) *Pipeline {
 	hasFirstWork := backfill || lost != nil || len(c.Batch.Left()) > 0 || c.Interim || c.OnlyRecords
 	return &Pipeline{publisher: p, reader: &reader{
 		publisher: p, journal: c.Journal, catalog: c.Catalog, decoder: c.Decoder, table: c.Tables, report: c.Report,
-		checkPlace: c.CheckPlace, follower: rows, sweeps: sweeps{wake: make(chan struct{}, 1)},
-		queue: &queue{publisher: p, follower: rows}, background: newBackgroundFlush(), refill: lost,
+		checkPlace: c.CheckPlace, rowReader: rows, sweeps: sweeps{wake: make(chan struct{}, 1)},
+		queue: &queue{publisher: p, rowReader: rows}, background: newBackgroundFlush(), refill: lost,
 		streaming: func() { c.OnStreaming(p.position) }, ignored: ignoredTables{}, done: c.Checkpoint.Position, batch: c.Batch,
 		secrets: secrets{tables: c.Signers, proofs: map[uint32]event.Proof{}},
 		first:   firstWork{due: hasFirstWork, backfill: backfill, interim: c.Interim, backfillAfter: c.BackfillAfter},
-		fromTable: &tableRows{publisher: p, follower: rows, journal: c.Journal, rows: c.Rows, list: c.BacklogList, report: c.Report, terminal: c.Terminal,
+		fromTable: &tableRows{publisher: p, rowReader: rows, journal: c.Journal, rows: c.Rows, list: c.BacklogList, report: c.Report, terminal: c.Terminal,
 			backlog: c.Backlog, number: uint64(c.Checkpoint.Backfilled)},
 	}}
 }
@@ -200,7 +200,7 @@ func (p *Pipeline) FlushWholeTransactions() error {
 // Finish is called after the walsender has failed for good. It publishes the events that were already read, and waits until their
 // outcomes are recorded in Postgres.
 func (p *Pipeline) Finish() error {
-	if err := p.reader.publishHeld(false); err != nil {
+	if err := p.reader.publishLastEvent(false); err != nil {
 		return err
 	}
 	if err := p.reader.flushQueue(); err != nil {
@@ -221,7 +221,7 @@ func (p *Pipeline) Others() string { return *p.publisher.others.Load() }
 // HasPassedFound reports whether the pipeline has got past all events that were already in the stream at startup. Call it after
 // Read has returned.
 func (p *Pipeline) HasPassedFound() bool {
-	return p.publisher.found.allPassed() && !p.reader.queue.holdsFound()
+	return p.publisher.found.allPassed() && !p.reader.queue.hasStoredEvent()
 }
 
 // AwaitsCommit reports whether the pipeline is holding events back until the slot has delivered the rest of their transaction.

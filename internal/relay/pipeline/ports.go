@@ -49,9 +49,9 @@ type Listener = *publisher
 type Journal interface {
 	// Hurry asks for the finished events to be recorded in Postgres at once, and doesn't wait for that.
 	Hurry()
-	// AnswerMark asks for the checkpoint to advance to the given LSN as soon as possible. The pipeline calls it after reading a
-	// mark: a WAL message by which a command such as `outbox-relay wait` asks the relay to catch up.
-	AnswerMark(end pglogrepl.LSN)
+	// AnswerCatchUp asks for the checkpoint to advance to the given LSN as soon as possible. The pipeline calls it after reading a
+	// catch-up request: see postgres.CatchUpPrefix.
+	AnswerCatchUp(end pglogrepl.LSN)
 	// Skip records a row or message that is neither published nor parked. Call it before reporting any later position to the
 	// checkpoint.Tracker. Otherwise the checkpoint could advance first, and a crash would leave no record of the skip.
 	Skip(skipped.Skip)
@@ -132,9 +132,9 @@ type CommittedRows interface {
 	// WriteChanges saves digests of updated rows before they are sent, so that crash recovery knows which content was sent. It
 	// also deletes the obsolete digests in the given span.
 	WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error
-	// HoldIfReverted reports whether a row is pending only because a trigger has reverted the relay's update. If so, it keeps
+	// ExcludeIfReverted reports whether a row is pending only because a trigger has reverted the relay's update. If so, it keeps
 	// the periodic search for pending rows from sending the row again.
-	HoldIfReverted(ctx context.Context, id string, version rowversion.Version) (bool, error)
+	ExcludeIfReverted(ctx context.Context, id string, version rowversion.Version) (bool, error)
 }
 
 // Backlog yields the ids of the rows to backfill, all from one snapshot. Only the reader's goroutine calls it.

@@ -66,8 +66,8 @@ func (r *reader) noteUnsent() {
 	switch {
 	case len(r.queue.inserts) > 0:
 		commit = r.queue.inserts[0].event.Commit
-	case r.held.full:
-		commit = r.held.event.Commit
+	case r.last.full:
+		commit = r.last.event.Commit
 	}
 	r.publisher.progress.noteUnsent(commit)
 }

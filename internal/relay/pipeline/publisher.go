@@ -41,7 +41,7 @@ type publisher struct {
 	followsRows   bool
 	onlyRecords   bool
 	byTime        bool     // a table is partitioned by created_at
-	sent          sentRows // the follower adds to it
+	sent          sentRows // the rowReader adds to it
 	takesOver     bool     // see startup.Point
 	doubts        sync.Map // has the indexes of the events for which changes.isDoubtful holds
 
@@ -128,7 +128,7 @@ func (p *publisher) reportResend(id string) {
 	p.report.Resends.Lapse("no more rows published again")
 }
 
-// sendInsert sends an event as WAL has it. missing and defect are as in heldEvent.
+// sendInsert sends an event as WAL has it. missing and defect are as in lastEvent.
 func (p *publisher) sendInsert(index uint64, e *event.Event, missing []string, defect string) (err error) {
 	if defect == "" && len(missing) > 0 {
 		if defect, err = p.fillMissingColumns(e, missing); err != nil {

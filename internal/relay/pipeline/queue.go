@@ -19,9 +19,9 @@ import (
 // see backgroundFlush.
 type queue struct {
 	publisher *publisher
-	// follower is nil with OUTBOX_FOLLOW=inserts.
-	follower *follower
-	inserts  []insert
+	// rowReader is nil with OUTBOX_FOLLOW=inserts.
+	rowReader *rowReader
+	inserts   []insert
 	// memory holds the column values of the inserts. Its length is the part in use.
 	memory []byte
 	// awaitsCommit is true while inserts wait for the slot to deliver the rest of their transaction. Other goroutines read it.
@@ -50,9 +50,9 @@ const (
 )
 
 // add adds an event from the slot to the tracker. It sends the event at once if that needs no query, and otherwise queues it.
-func (q *queue) add(held *heldEvent) error {
+func (q *queue) add(last *lastEvent) error {
 	p := q.publisher
-	e := &held.event
+	e := &last.event
 	if err := q.makeRoom(e.Size()); err != nil {
 		return err
 	}
@@ -60,22 +60,22 @@ func (q *queue) add(held *heldEvent) error {
 	if err != nil {
 		return err
 	}
-	if q.follower == nil && e.RowVersion != (rowversion.Version{}) {
+	if q.rowReader == nil && e.RowVersion != (rowversion.Version{}) {
 		p.tracker.SetVersion(index, e.RowVersion)
 	}
 	m, isStored := p.findStored(index, e.Position, e.ID, e)
 	switch {
-	case isStored && q.follower == nil:
+	case isStored && q.rowReader == nil:
 		p.markFound(index, m.sequence, e.AggregateType)
 		return nil
 	case isStored && (e.Emitted || m.hasVersion()):
-		q.follower.noteFound(index, string(e.ID), m.version)
+		q.rowReader.noteFound(index, string(e.ID), m.version)
 		p.markFound(index, m.sequence, e.AggregateType)
 		return nil
-	case q.follower == nil && len(q.inserts) == 0 && q.needsNoQuery(index, e):
-		return p.sendInsert(index, e, held.missing, held.defect)
+	case q.rowReader == nil && len(q.inserts) == 0 && q.needsNoQuery(index, e):
+		return p.sendInsert(index, e, last.missing, last.defect)
 	}
-	return q.append(insert{id: string(e.ID), index: index, foundAt: m.sequence, missing: held.missing, defect: held.defect}, e)
+	return q.append(insert{id: string(e.ID), index: index, foundAt: m.sequence, missing: last.missing, defect: last.defect}, e)
 }
 
 func (q *queue) admits(e *event.Event) bool { return q.publisher.gate.Admits(e.XID, e.Position.Commit) }
@@ -114,8 +114,8 @@ func (q *queue) append(next insert, e *event.Event) error {
 	return nil
 }
 
-// holdsFound reports whether an earlier session has already stored one of the queued events in the stream.
-func (q *queue) holdsFound() bool {
+// hasStoredEvent reports whether an earlier session has already stored one of the queued events in the stream.
+func (q *queue) hasStoredEvent() bool {
 	return slices.ContainsFunc(q.inserts, func(in insert) bool { return in.foundAt != 0 })
 }
 
@@ -154,8 +154,8 @@ func (q *queue) flushAllBut(kept int) error {
 
 // queryAndPublish waits for Postgres's answer about the given inserts, which are the first in the queue. It publishes at least one.
 func (q *queue) queryAndPublish(inserts []insert) error {
-	if q.follower != nil {
-		finished, err := q.follower.publishRows(inserts)
+	if q.rowReader != nil {
+		finished, err := q.rowReader.publishRows(inserts)
 		q.removeFirst(finished)
 		return err
 	}
@@ -168,7 +168,7 @@ func (q *queue) queryAndPublish(inserts []insert) error {
 // flushAdmitted publishes the first inserts, as far as the gate admits them now. With OUTBOX_FOLLOW=rows it publishes none, since
 // they need their rows.
 func (q *queue) flushAdmitted() error {
-	if q.follower != nil {
+	if q.rowReader != nil {
 		return nil
 	}
 	for {
@@ -205,7 +205,7 @@ func (q *queue) listAdmitted() (admitted []trackedEvent) {
 func (q *queue) flushReady() error {
 	finished := 0
 	defer func() { q.removeFirst(finished) }()
-	for q.follower == nil && finished < len(q.inserts) && q.needsNoQuery(q.inserts[finished].index, &q.inserts[finished].event) {
+	for q.rowReader == nil && finished < len(q.inserts) && q.needsNoQuery(q.inserts[finished].index, &q.inserts[finished].event) {
 		in := &q.inserts[finished]
 		if err := q.publisher.sendInsert(in.index, &in.event, in.missing, in.defect); err != nil {
 			return err

@@ -29,7 +29,7 @@ type reader struct {
 	decoder   *decoder.Decoder        // knows the relations that this session has sent
 	publisher *publisher              // sends the events
 	fromTable *tableRows              // gets the requests, and publishes the first work
-	follower  *follower               // reads the rows of the events; nil: the relay follows inserts
+	rowReader *rowReader              // reads the rows of the events; nil: the relay follows inserts
 	queue     *queue                  // gets the events, and passes them to the publisher
 	journal   Journal
 	catalog   Catalog
@@ -54,11 +54,11 @@ type reader struct {
 	secrets secrets
 	// lastNotice was handled already: a transaction has one notice for each deferred event.
 	lastNotice notice
-	// hasMark says that the open transaction has a mark of postgres.WriteMark.
-	hasMark bool
+	// hasCatchUp says that the open transaction has a catch-up request: see postgres.CatchUpPrefix.
+	hasCatchUp bool
 	// tasks has the work of periodic jobs that waits for the slot.
 	tasks tasks
-	// sweeps tells the sweeper of marks.
+	// sweeps wakes the sweeper when a command such as `wait` asks the relay to catch up.
 	sweeps sweeps
 	// sampled is the commit time of the last event that was to be compared with its row.
 	sampled time.Time
@@ -66,8 +66,8 @@ type reader struct {
 	background backgroundFlush
 	// failed is the error with which Idle or the background flush has ended the reading.
 	failed error
-	// held is the last event that was read, until the next message shows whether its transaction has more.
-	held heldEvent
+	// last is the last event that was read, until the next message shows whether its transaction has more.
+	last lastEvent
 	// received is the LSN up to which WAL was read. Status reads it from other goroutines.
 	received atomic.Uint64
 }
@@ -100,7 +100,7 @@ func (r *reader) Data(start pglogrepl.LSN, data []byte) error {
 func (r *reader) handleDecoded(kind decoder.Kind, err error) error {
 	isNoEvent := kind == decoder.Nothing || kind == decoder.Other || kind == decoder.Insert && !decoding.IsEvent(&r.decoder.Event)
 	if err == nil && !isNoEvent {
-		err = r.publishHeld(kind == decoder.Commit)
+		err = r.publishLastEvent(kind == decoder.Commit)
 	}
 	switch {
 	case err != nil:
@@ -111,10 +111,10 @@ func (r *reader) handleDecoded(kind decoder.Kind, err error) error {
 		return r.handleRequest(r.decoder.Event.Position, r.decoder.Event.XID, r.decoder.Request)
 	case kind == decoder.Commit:
 		r.markReadUpTo(r.decoder.End)
-		if r.hasMark {
-			r.hasMark = false
-			r.journal.AnswerMark(r.decoder.End)
-			r.sweeps.noteMark()
+		if r.hasCatchUp {
+			r.hasCatchUp = false
+			r.journal.AnswerCatchUp(r.decoder.End)
+			r.sweeps.noteCatchUp()
 			r.publisher.holds.askForSearch()
 		}
 		return r.stopIfBackfillDue()
@@ -161,7 +161,7 @@ func (r *reader) Idle() {
 	if !r.background.isReadersTurn {
 		return
 	}
-	if r.failed == nil && r.follower != nil {
+	if r.failed == nil && r.rowReader != nil {
 		if err := r.flushWholeTransactions(); err != nil {
 			r.fail(err)
 		}
@@ -185,12 +185,12 @@ func (r *reader) flushQueue() error {
 
 // flushWholeTransactions is flushQueue for the transactions that were read to their end.
 func (r *reader) flushWholeTransactions() error {
-	if !r.held.full {
+	if !r.last.full {
 		return r.flushQueue()
 	}
 	r.beginPassingOn()
 	defer r.endPassingOn()
-	return r.queue.flushBefore(r.held.event.Position.Commit)
+	return r.queue.flushBefore(r.last.event.Position.Commit)
 }
 
 // publishWaiting publishes all that comes before a request.
@@ -283,8 +283,8 @@ func (r *reader) handleInsert(e *event.Event, isEvent bool) error {
 	}
 	switch {
 	case isEvent:
-		r.held.hold(e, r.decoder.Missing, r.decoder.Defect)
-		r.held.event.RowVersion = r.versionOf(e)
+		r.last.keep(e, r.decoder.Missing, r.decoder.Defect)
+		r.last.event.RowVersion = r.versionOf(e)
 		r.noteUnsent()
 	case decoding.IsPending(e):
 		r.report.Metrics.NotSent[telemetry.Scheduled].Inc()
@@ -299,12 +299,12 @@ func (r *reader) handleInsert(e *event.Event, isEvent bool) error {
 func (r *reader) ignoreInsert(e *event.Event) {
 	status := string(e.Status)
 	isDone := status == "published" || status == "failed"
-	if r.report.Metrics.Ignored.Inc(); isDone && r.follower != nil || status == "ignored" && r.table.Columns.AsIs {
+	if r.report.Metrics.Ignored.Inc(); isDone && r.rowReader != nil || status == "ignored" && r.table.Columns.AsIs {
 		return
 	}
 	r.report.IgnoredInserts.Again("ignored an inserted row whose status isn't pending", "id", string(e.ID), "status", status, "position", e.Position.String())
 	r.report.IgnoredInserts.Lapse("no more inserted rows ignored")
-	if !isDone && r.follower == nil {
+	if !isDone && r.rowReader == nil {
 		r.journal.Skip(skipped.Skip{Reason: skipped.Status, Position: e.Position, ID: r.storableID(e.ID)})
 	}
 }
@@ -312,7 +312,7 @@ func (r *reader) ignoreInsert(e *event.Event) {
 // versionOf returns the version of the row that was decoded last, if its outcome is to depend on that. Otherwise it returns one
 // version a second, which the recorder only compares with its row.
 func (r *reader) versionOf(e *event.Event) rowversion.Version {
-	if r.follower == nil && r.table.Mode != outbox.Delete {
+	if r.rowReader == nil && r.table.Mode != outbox.Delete {
 		if e.Emitted || e.Commit.Sub(r.sampled).Abs() < time.Second {
 			return rowversion.Version{}
 		}
@@ -321,8 +321,8 @@ func (r *reader) versionOf(e *event.Event) rowversion.Version {
 	return r.decoder.Version()
 }
 
-// heldEvent is an event that was read and isn't added to the tracker yet, so a session can end without it.
-type heldEvent struct {
+// lastEvent is an event that was read and isn't added to the tracker yet, so a session can end without it.
+type lastEvent struct {
 	event   event.Event
 	memory  []byte   // of its values
 	missing []string // its columns that WAL doesn't have
@@ -330,32 +330,32 @@ type heldEvent struct {
 	full    bool     // there is such an event
 }
 
-// heldMemory is how much memory is kept in any case, so that most events cost no allocation.
-const heldMemory = 64 << 10
+// keptMemory is how much memory is kept in any case, so that most events cost no allocation.
+const keptMemory = 64 << 10
 
-// hold copies the event.
-func (h *heldEvent) hold(e *event.Event, missing []string, defect string) {
-	if n := e.Size(); n > cap(h.memory) || cap(h.memory) > max(4*n, heldMemory) {
+// keep copies the event.
+func (h *lastEvent) keep(e *event.Event, missing []string, defect string) {
+	if n := e.Size(); n > cap(h.memory) || cap(h.memory) > max(4*n, keptMemory) {
 		decoding.CollectGarbageFor(n)
-		h.memory = make([]byte, 0, max(n, heldMemory))
+		h.memory = make([]byte, 0, max(n, keptMemory))
 	}
 	e.CopyTo(&h.event, h.memory)
 	h.missing, h.defect, h.full = missing, defect, true
 }
 
-// publishHeld publishes the event that is held. last says that its transaction has no other after it.
-func (r *reader) publishHeld(last bool) error {
-	if !r.held.full {
+// publishLastEvent publishes the event that was read last. endsTransaction says that its transaction has no other after it.
+func (r *reader) publishLastEvent(endsTransaction bool) error {
+	if !r.last.full {
 		return nil
 	}
 	r.beginPassingOn()
 	defer r.endPassingOn()
-	r.held.full = false
-	r.held.event.Last = last
-	if err := r.queue.add(&r.held); err != nil {
+	r.last.full = false
+	r.last.event.Last = endsTransaction
+	if err := r.queue.add(&r.last); err != nil {
 		return err
 	}
-	if r.follower == nil && len(r.queue.inserts) == 1 {
+	if r.rowReader == nil && len(r.queue.inserts) == 1 {
 		r.requestFlush()
 	}
 	return nil

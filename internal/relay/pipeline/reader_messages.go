@@ -59,7 +59,7 @@ func (r *reader) handleUndecoded(kind decoder.Kind, m logicalMessage) error {
 	if task := r.tasks.take(m); task != nil {
 		return r.handleTask(task)
 	}
-	r.hasMark = r.hasMark || string(m.prefix) == postgres.MarkPrefix
+	r.hasCatchUp = r.hasCatchUp || string(m.prefix) == postgres.CatchUpPrefix
 	if number, ok := bytes.CutPrefix(m.prefix, []byte(noticePrefix)); ok {
 		// A parse error is harmless. Text that isn't a number yields OID 0, for which handleNotice merely reloads the signing secrets.
 		oid, _ := strconv.ParseUint(string(number), 10, 32)

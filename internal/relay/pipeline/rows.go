@@ -24,12 +24,12 @@ import (
 // far the batch got.
 type tableRows struct {
 	publisher *publisher
-	// follower is nil with OUTBOX_FOLLOW=inserts.
-	follower *follower
-	journal  Journal
-	rows     Rows
-	list     BacklogList
-	report   telemetry.Reporter
+	// rowReader is nil with OUTBOX_FOLLOW=inserts.
+	rowReader *rowReader
+	journal   Journal
+	rows      Rows
+	list      BacklogList
+	report    telemetry.Reporter
 	// terminal shows the progress bar of a backfill. If it is nil, progress is logged.
 	terminal *progress.Terminal
 	// backlog yields the ids of the rows to backfill. It is nil if there is no backfill, or if these ids are already stored in Postgres.
@@ -161,7 +161,7 @@ func (t *tableRows) publishPage(b record.TableBatch, place int) (int, error) {
 	}
 	// Send buffered messages now, so that they don't wait for the query.
 	t.publisher.sender.Flush()
-	if t.follower != nil && b.Source != record.Replay {
+	if t.rowReader != nil && b.Source != record.Replay {
 		return t.publishFollowedPage(b, place)
 	}
 	rows, n, err := t.readRows(b.IDs[place:])
@@ -236,9 +236,9 @@ func (t *tableRows) publishRow(b record.TableBatch, place int, row *mapping.Row)
 	switch {
 	// This is a replay with OUTBOX_FOLLOW=rows. Don't mark the row as published. The application might have set it to pending
 	// to have it sent once more, and our update would overwrite that request.
-	case t.follower != nil && (row == nil || string(row.Event.Status) == "published" || isStored && string(row.Event.Status) != "failed"):
+	case t.rowReader != nil && (row == nil || string(row.Event.Status) == "published" || isStored && string(row.Event.Status) != "failed"):
 		p.tracker.SetVersion(index, rowversion.DontMark)
-	case isStored && t.follower != nil:
+	case isStored && t.rowReader != nil:
 		// An earlier session has already replayed this failed row. Mark the row as published only if it hasn't changed since.
 		p.tracker.SetVersion(index, rowversion.Version{Digest: cmp.Or(m.version, rowversion.DontMark.Digest)})
 	case row != nil:

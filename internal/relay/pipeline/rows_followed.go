@@ -40,7 +40,7 @@ func (t *tableRows) selectPending(b record.TableBatch) (record.TableBatch, error
 // addVersions reads the current versions of the batch's rows into b.Versions. After a crash, the versions show whether a row
 // has changed since it was sent, even if its message has left the stream.
 func (t *tableRows) addVersions(b *record.TableBatch) error {
-	if t.follower == nil {
+	if t.rowReader == nil {
 		return nil
 	}
 	states, err := t.readStates(b.IDs)
@@ -56,7 +56,7 @@ func (t *tableRows) publishFollowedPage(b record.TableBatch, place int) (int, er
 	p := t.publisher
 	_, recorded := p.tracker.Progress()
 	wanted := rowread.Wanted{IDs: b.IDs[place:min(place+pageInserts, len(b.IDs))]}
-	pages, err := t.follower.rows.Read(p.ctx, []rowread.Wanted{wanted}, 0, p.sender.LargestEvent(), pageRowBytes)
+	pages, err := t.rowReader.rows.Read(p.ctx, []rowread.Wanted{wanted}, 0, p.sender.LargestEvent(), pageRowBytes)
 	if err != nil {
 		return 0, err
 	}
@@ -75,7 +75,7 @@ func (t *tableRows) publishFollowedPage(b record.TableBatch, place int) (int, er
 // publishFollowedRow publishes the row b.IDs[place] if it is still pending and due, and the stream doesn't have it yet.
 func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *rowread.Page, recorded uint64) error {
 	p := t.publisher
-	f := t.follower
+	f := t.rowReader
 	id := b.IDs[place]
 	row := page.Rows[id]
 	position := t.messagePosition(b, place)
@@ -108,7 +108,7 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 		return p.skipEvent(index, p.position.Commit)
 	}
 	e := &row.Event
-	switch isReverted, err := t.holdIfReverted(b, e, recorded); {
+	switch isReverted, err := t.excludeIfReverted(b, e, recorded); {
 	case err != nil:
 		return err
 	case isReverted:
@@ -128,10 +128,10 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 	return t.sendUnlessHeld(index, row)
 }
 
-// holdIfReverted reports whether a row that the sweeper found was already sent, and is pending only because a trigger has
+// excludeIfReverted reports whether a row that the sweeper found was already sent, and is pending only because a trigger has
 // reverted the relay's update. Such a row is excluded from later sweeps.
-func (t *tableRows) holdIfReverted(b record.TableBatch, e *event.Event, recorded uint64) (bool, error) {
-	f := t.follower
+func (t *tableRows) excludeIfReverted(b record.TableBatch, e *event.Event, recorded uint64) (bool, error) {
+	f := t.rowReader
 	id := string(e.ID)
 	last, wasSent := f.sent.find(id)
 	if b.Source != record.Sweep || !wasSent || last.digest != e.RowVersion.Digest {
@@ -139,5 +139,5 @@ func (t *tableRows) holdIfReverted(b record.TableBatch, e *event.Event, recorded
 	}
 	// Refresh the row's entry in the cache of sent rows. If it were evicted, a later search would find the row pending and send it again.
 	f.sent.add(id, last, recorded)
-	return f.rows.HoldIfReverted(t.publisher.ctx, id, e.RowVersion)
+	return f.rows.ExcludeIfReverted(t.publisher.ctx, id, e.RowVersion)
 }

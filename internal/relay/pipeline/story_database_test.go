@@ -333,7 +333,7 @@ func (c committedRows) WriteChanges(_ context.Context, changes rowread.Changes, 
 	return c.database.story.logCall("save version %s%s", strings.Join(saved, ", "), textIf(recorded != rowread.Span{}, forgotten))
 }
 
-func (c committedRows) HoldIfReverted(_ context.Context, id string, _ rowversion.Version) (bool, error) {
+func (c committedRows) ExcludeIfReverted(_ context.Context, id string, _ rowversion.Version) (bool, error) {
 	return c.database.rows[id].isReverted, c.database.story.logCall("check whether a trigger has reverted %s", id)
 }
 

@@ -105,7 +105,7 @@ func (j *journal) Hurry() {
 	}
 }
 
-func (j *journal) AnswerMark(end pglogrepl.LSN) {
+func (j *journal) AnswerCatchUp(end pglogrepl.LSN) {
 	j.story.out.add("answer the mark at %d", uint64(end))
 }
 

@@ -197,7 +197,7 @@ func (s *story) showState() {
 		textIf(!p.HasPassedFound(), "the stream has events that are not passed yet"),
 		textIf(p.Others() != "", "others publish on "+p.Others()),
 		textIf(p.Halted() != nil, "halted"),
-		textIf(p.TakeMark() && len(p.SweepWanted()) > 0, "a sweep is wanted"),
+		textIf(p.TakeCatchUp() && len(p.SweepWanted()) > 0, "a sweep is wanted"),
 	} {
 		if line != "" {
 			s.out.add("%s", line)

@@ -16,9 +16,8 @@ import (
 
 // sweeps is the state that housekeeping.Sweeper shares with the goroutine that reads the slot.
 type sweeps struct {
-	// hasMark is true if the slot has delivered a mark that the sweeper hasn't acted on yet. A mark is a WAL message by which a
-	// command such as `outbox-relay wait` asks the relay to catch up.
-	hasMark atomic.Bool
+	// hasCatchUp is true if the slot has delivered a catch-up request that the sweeper hasn't acted on yet.
+	hasCatchUp atomic.Bool
 	// wake tells the sweeper to sweep now. It has a buffer of one.
 	wake chan struct{}
 }
@@ -35,7 +34,7 @@ func dropSent(idsByTable [][]string, sent *sentRows, since uint64) [][]string {
 // SweepRows publishes the pending rows that the find callback returns, and reports how many it has published. It first lets the
 // slot catch up: see housekeeping.SweptRows. It must not be called concurrently.
 func (p *Pipeline) SweepRows(ctx context.Context, find func() [][]string, write func(prefix, content string) error) (int, error) {
-	sent := p.reader.follower.sent
+	sent := p.reader.rowReader.sent
 	_, recorded := p.publisher.tracker.Progress()
 	var idsByTable [][]string
 	if find != nil {
@@ -56,18 +55,16 @@ func (p *Pipeline) SweepRows(ctx context.Context, find func() [][]string, write 
 	return published, nil
 }
 
-// TakeMark reports whether the slot has delivered a mark since the last call. A mark is a WAL message by which a command such
-// as `outbox-relay wait` asks the relay to catch up. TakeMark implements housekeeping.SweptRows.
-func (p *Pipeline) TakeMark() bool { return p.reader.sweeps.hasMark.Swap(false) }
+// TakeCatchUp reports whether the slot has delivered a catch-up request since the last call. It implements housekeeping.SweptRows.
+func (p *Pipeline) TakeCatchUp() bool { return p.reader.sweeps.hasCatchUp.Swap(false) }
 
 // SweepWanted returns a channel that signals when a command such as `wait` begins to wait for the relay. The sweeper should
 // then search for pending rows at once.
 func (p *Pipeline) SweepWanted() <-chan struct{} { return p.reader.sweeps.wake }
 
-// noteMark makes the sweeper search all tables for pending rows at once. It is called for each mark: a WAL message by which a
-// command such as `outbox-relay wait` asks the relay to catch up.
-func (s *sweeps) noteMark() {
-	s.hasMark.Store(true)
+// noteCatchUp makes the sweeper search all tables for pending rows at once. It is called for each catch-up request.
+func (s *sweeps) noteCatchUp() {
+	s.hasCatchUp.Store(true)
 	select {
 	case s.wake <- struct{}{}:
 	default:

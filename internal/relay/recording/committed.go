@@ -170,18 +170,18 @@ func (c *CommittedRows) WriteChanges(ctx context.Context, changes rowread.Change
 	return changes.Write(ctx, c.conn.sql, c.tables, c.epoch, recorded)
 }
 
-// HoldIfReverted reports whether a trigger has kept the relay from marking a row as published. The sign is that the row is
+// ExcludeIfReverted reports whether a trigger has kept the relay from marking a row as published. The sign is that the row is
 // still pending, although the relay was the last to update it.
 //
 // Such a row is noted in outbox_relay_leftovers as already sent, so that it isn't sent again.
-func (c *CommittedRows) HoldIfReverted(ctx context.Context, id string, version rowversion.Version) (bool, error) {
+func (c *CommittedRows) ExcludeIfReverted(ctx context.Context, id string, version rowversion.Version) (bool, error) {
 	r := c.recorder
 	return query(ctx, r, func(ctx context.Context, db *endpoints.Database) (bool, error) {
 		if !db.Store.HasWritten(version.Xmin) {
 			return false, nil
 		}
 		mark := tracker.Item{ID: []byte(id), Outcome: tracker.Stored, Version: version}
-		if _, err := db.Store.Record(ctx, checkpoint.Outcomes{Items: []tracker.Item{mark}, Hold: checkpoint.Tables{"": true}}); err != nil {
+		if _, err := db.Store.Record(ctx, checkpoint.Outcomes{Items: []tracker.Item{mark}, AsLeftovers: checkpoint.Tables{"": true}}); err != nil {
 			return false, err
 		}
 		r.rows.leftovers.add(1)

@@ -37,8 +37,8 @@ func (r *rounds) isComparisonDue(now time.Time) bool {
 // awaitsComparison reports whether a command waits for an LSN that is recorded, but not yet confirmed. The next round should then check
 // the publication's fingerprint at once, so that it can confirm the LSN.
 func (r *rounds) awaitsComparison(now time.Time) bool {
-	mark := pglogrepl.LSN(r.mark.Load())
-	return r.publication.comparedUpTo < mark && mark <= r.at.confirm && r.confirms.isDue(now)
+	requested := pglogrepl.LSN(r.catchUpTo.Load())
+	return r.publication.comparedUpTo < requested && requested <= r.at.confirm && r.confirms.isDue(now)
 }
 
 // confirmRecorded reads the database's state. If a comparison is due and finds the publication unchanged, it confirms the LSNs that

@@ -20,11 +20,11 @@ import (
 // Skip queues the record of a skipped row or message. The record is written before the checkpoint passes s.Position.
 func (r *Recorder) Skip(s skipped.Skip) { r.skips.add(s) }
 
-// AnswerMark responds to a mark: a WAL message by which a command such as `outbox-relay wait` asks the relay to catch up. It
+// AnswerCatchUp responds to the catch-up request of a command such as `outbox-relay wait`. It
 // makes the recorder advance the checkpoint to the given LSN at once, and retry any row updates that Postgres has refused.
-func (r *Recorder) AnswerMark(end pglogrepl.LSN) {
+func (r *Recorder) AnswerCatchUp(end pglogrepl.LSN) {
 	r.rows.retryAsked.Store(true)
-	r.rounds.mark.Store(uint64(end))
+	r.rounds.catchUpTo.Store(uint64(end))
 	r.Hurry()
 }
 

@@ -58,9 +58,9 @@ type rounds struct {
 	// awaitedEvents is a target for the session's total of recorded events. Rounds follow each other quickly until the total is reached.
 	// The method hurry sets it.
 	awaitedEvents atomic.Uint64
-	// mark is the LSN that a command such as `outbox-relay wait` has asked the relay to reach. The checkpoint advances to this LSN
+	// catchUpTo is the LSN that a command such as `outbox-relay wait` has asked the relay to reach. The checkpoint advances to this LSN
 	// without the usual pauses.
-	mark atomic.Uint64
+	catchUpTo atomic.Uint64
 }
 
 // recordedAt describes the checkpoint that was last written to Postgres.

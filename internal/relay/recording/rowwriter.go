@@ -151,7 +151,7 @@ func (w *rowWriter) recordOutcomes(ctx context.Context, a checkpoint.Advance, it
 	held := w.refusals.heldTables(time.Now())
 	maps.Copy(held, w.untouchedTables())
 	for {
-		recorded, err := w.db.Store.Advance(ctx, a, checkpoint.Outcomes{Items: items, Hold: held})
+		recorded, err := w.db.Store.Advance(ctx, a, checkpoint.Outcomes{Items: items, AsLeftovers: held})
 		table, refused := errclass.RefusingTable(err)
 		switch {
 		case err == nil:
@@ -204,7 +204,7 @@ func (w *rowWriter) reportRecorded(recorded checkpoint.Recorded, events int) {
 	if recorded.Unchanged > 0 {
 		w.report.RowsRefused(errclass.ErrUnchanged)
 	}
-	if n := recorded.Locked() + recorded.Misplaced + recorded.Unchanged + recorded.Held; n > 0 {
+	if n := recorded.Locked() + recorded.Misplaced + recorded.Unchanged + recorded.Untouched; n > 0 {
 		w.leftovers.add(n)
 		w.report.Metrics.Leftovers.Add(float64(n))
 	}

@@ -167,7 +167,7 @@ func (s *story) changeEvents(verb, argument string) (isKnown bool) {
 		r.batch = record.TableBatch{Source: record.Replay, Run: "run", IDs: make([]string, s.parseNumber(argument))}
 	case "mark":
 		s.readWAL(s.parseNumber(argument))
-		r.mark.Store(s.parseNumber(argument))
+		r.catchUpTo.Store(s.parseNumber(argument))
 		r.hurry()
 	case "hurry":
 		r.hurry()

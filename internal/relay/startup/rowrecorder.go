@@ -137,7 +137,7 @@ func (r rowRecorder) recordOrHold(ctx context.Context, items []tracker.Item, wri
 	items = slices.DeleteFunc(slices.Clone(items), func(item tracker.Item) bool { return r.marked.Has(item.Sequence) })
 	for held := (checkpoint.Tables{}); ; {
 		err := postgres.RetryLocked(ctx, postgres.CheckLockLimit, func() error {
-			_, err := write(checkpoint.Outcomes{Items: items, Hold: held})
+			_, err := write(checkpoint.Outcomes{Items: items, AsLeftovers: held})
 			return err
 		})
 		table, refused := errclass.RefusingTable(err)

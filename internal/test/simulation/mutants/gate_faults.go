@@ -51,17 +51,17 @@ var brokenSafeguards = []guardedFault{
 		endToEnd("TestRowIsChangedBackAfterItsMessageWasConsumed"),
 	},
 	{
-		fault{"pipeline: a marked row isn't resent after NATS has lost its message", pipeline + "follower_verdicts.go",
-			"return e.Position.Compare(f.recordedBefore) <= 0", "return false"},
+		fault{"pipeline: a marked row isn't resent after NATS has lost its message", pipeline + "rowreader_verdicts.go",
+			"return e.Position.Compare(rr.recordedBefore) <= 0", "return false"},
 		endToEnd("TestRowIsPendingAgainWhileBrokerForgets"),
 	},
 	{
-		fault{"pipeline: an insert is skipped if its row was deleted", pipeline + "follower_verdicts.go",
+		fault{"pipeline: an insert is skipped if its row was deleted", pipeline + "rowreader_verdicts.go",
 			"got to it.\n\t\treturn \"\", nil", "got to it.\n\t\treturn telemetry.Gone, nil"},
 		endToEnd("TestCleanupCancelsOnlyScheduledRows"),
 	},
 	{
-		fault{"pipeline: a row is marked whatever version it has by then", pipeline + "follower.go",
+		fault{"pipeline: a row is marked whatever version it has by then", pipeline + "rowreader.go",
 			"p.tracker.SetVersion(index, e.RowVersion)", "p.tracker.SetVersion(index, rowversion.Version{})"},
 		endToEnd("TestUpdateRacesWithMark"),
 	},
@@ -75,7 +75,7 @@ var brokenSafeguards = []guardedFault{
 	},
 	{
 		fault{"pipeline: events that a start has found in the stream are sent again", pipeline + "queue.go",
-			"case isStored && q.follower == nil:", "case false:"},
+			"case isStored && q.rowReader == nil:", "case false:"},
 		endToEnd("TestWorkQueueConsumedThenKilled"),
 	},
 	{
@@ -165,7 +165,7 @@ var brokenSafeguards = []guardedFault{
 	},
 	{
 		fault{"pipeline: with delete, a backfilled or retried row is deleted although it has changed since it was sent", pipeline + "rows.go",
-			"case row != nil:", "case row != nil && t.follower != nil:"},
+			"case row != nil:", "case row != nil && t.rowReader != nil:"},
 		endToEnd("TestBackfilledRowThatHasChangedIsNotDeleted"),
 	},
 	{

@@ -58,7 +58,7 @@ var undoneFixes = []guardedFault{
 		endToEnd("TestShortLockOfOneTableIsWaitedOut"),
 	},
 	{
-		fault{"pipeline: an insert of a locked table is passed without a record", pipeline + "follower.go",
+		fault{"pipeline: an insert of a locked table is passed without a record", pipeline + "rowreader.go",
 			"p.journal.NoteUnread(r.insert.id)", ""},
 		endToEnd("TestRowDeletedDuringALongLockIsReported"),
 	},

@@ -17,22 +17,22 @@ import (
 //
 // If an insert is being resent because the stream has lost its message, readPages waits until its table can be read. The row is
 // already marked as published, so no search for pending rows would find it later.
-func (f *follower) readPages(groups tableGroups, xid uint32) ([]*rowread.Page, error) {
-	p := f.publisher
+func (rr *rowReader) readPages(groups tableGroups, xid uint32) ([]*rowread.Page, error) {
+	p := rr.publisher
 	if len(groups.wanted) == 0 {
 		return nil, nil
 	}
-	if f.isRepeat(&groups.first[0].event) {
-		defer f.report.Board.Clear(problem.RequestAwaitsLock, "")
+	if rr.isRepeat(&groups.first[0].event) {
+		defer rr.report.Board.Clear(problem.RequestAwaitsLock, "")
 	}
 	for {
-		pages, err := f.rows.Read(p.ctx, groups.wanted, xid, p.sender.LargestEvent(), pageRowBytes)
+		pages, err := rr.rows.Read(p.ctx, groups.wanted, xid, p.sender.LargestEvent(), pageRowBytes)
 		// Resent inserts come before all others, so only the first unreadable table needs the test.
 		table := slices.IndexFunc(pages, func(page *rowread.Page) bool { return page.Unreadable })
-		if table < 0 || !f.isRepeat(&groups.first[table].event) {
+		if table < 0 || !rr.isRepeat(&groups.first[table].event) {
 			return pages, err
 		}
-		f.report.Board.Raise(problem.RequestAwaitsLock, "", "id", groups.first[table].id)
+		rr.report.Board.Raise(problem.RequestAwaitsLock, "", "id", groups.first[table].id)
 		if err := wait.For(p.ctx, time.Second); err != nil {
 			return nil, err
 		}
@@ -42,16 +42,16 @@ func (f *follower) readPages(groups tableGroups, xid uint32) ([]*rowread.Page, e
 // noteUnreadableRow handles an event that an earlier session has stored, if its message has left the stream and its row can't be
 // read now. Leaving the row pending would repeat the event. So the relay notes which version of the row was sent, and marks the
 // row as published later if it still has that version.
-func (f *follower) noteUnreadableRow(was origin, id string) {
-	sent := f.changes.sentVersion(was)
+func (rr *rowReader) noteUnreadableRow(was origin, id string) {
+	sent := rr.changes.sentVersion(was)
 	if sent.Digest == (rowversion.Digest{}) {
 		// An unknown version must not match every row.
 		sent.Digest = rowversion.None.Digest
 	}
 	if sent.Digest == rowversion.None.Digest {
-		f.publisher.reportResend(id)
+		rr.publisher.reportResend(id)
 	}
-	_, recorded := f.publisher.tracker.Progress()
-	f.publisher.tracker.SetVersion(was.index, sent)
-	f.sent.add(id, sentRow{index: was.index, digest: sent.Digest}, recorded)
+	_, recorded := rr.publisher.tracker.Progress()
+	rr.publisher.tracker.SetVersion(was.index, sent)
+	rr.sent.add(id, sentRow{index: was.index, digest: sent.Digest}, recorded)
 }

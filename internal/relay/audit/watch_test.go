@@ -22,22 +22,22 @@ func TestVerdictOnARefill(t *testing.T) {
 		omitted, handled pglogrepl.LSN
 		storedEarlier    uint64
 		resendsNothing   bool
-		want             refillVerdict
+		want             watchVerdict
 	}{
-		"the same events":                    {stored: commits{100, 200, 300}, want: refillExact},
-		"the same events, and a new one":     {stored: commits{100, 200, 300, 500}, handled: 500, want: refillExact},
+		"the same events":                    {stored: commits{100, 200, 300}, want: resentExactly},
+		"the same events, and a new one":     {stored: commits{100, 200, 300, 500}, handled: 500, want: resentExactly},
 		"one is still to come":               {stored: commits{100, 200}, handled: 399, want: noVerdict},
-		"the events run out":                 {stored: commits{100, 200}, handled: 400, want: refillDiffers},
-		"a later event moves up":             {stored: commits{100, 300}, want: refillDiffers},
-		"a new event gets the last sequence": {stored: commits{100, 200, 400}, want: refillDiffers},
-		"an unrecorded event is left out":    {stored: commits{100, 200}, omitted: 300, want: refillDiffers},
+		"the events run out":                 {stored: commits{100, 200}, handled: 400, want: resentDifferently},
+		"a later event moves up":             {stored: commits{100, 300}, want: resentDifferently},
+		"a new event gets the last sequence": {stored: commits{100, 200, 400}, want: resentDifferently},
+		"an unrecorded event is left out":    {stored: commits{100, 200}, omitted: 300, want: resentDifferently},
 		"a recorded event is left out":       {stored: commits{100}, omitted: 200, want: noVerdict},
-		"an event is left out afterwards":    {stored: commits{100, 200, 300}, omitted: 300, want: refillExact},
-		"a crash came before the verdict":    {storedEarlier: 3, want: refillDiffers},
-		"the session keeps no sequences":     {stored: commits{100, 200, 300}, resendsNothing: true, want: refillDiffers},
+		"an event is left out afterwards":    {stored: commits{100, 200, 300}, omitted: 300, want: resentExactly},
+		"a crash came before the verdict":    {storedEarlier: 3, want: resentDifferently},
+		"the session keeps no sequences":     {stored: commits{100, 200, 300}, resendsNothing: true, want: resentDifferently},
 	} {
 		config := Config{Checkpoint: record.Checkpoint{Sequence: 10 + c.storedEarlier, MessageID: "e"},
-			Facts:   provenance.Facts{Refill: &provenance.Refill{Until: 13, Earlier: earlier, Consumers: []provenance.ConsumerAhead{{Last: 13}}}},
+			Facts:   provenance.Facts{ConsumerWatch: &provenance.ConsumerWatch{Until: 13, Earlier: earlier, Consumers: []provenance.ConsumerAhead{{Last: 13}}}},
 			Handled: func() pglogrepl.LSN { return c.handled }}
 		if !c.resendsNothing {
 			config.Resending = Resending{MaxSequence: 100, Earlier: earlier}
@@ -49,7 +49,7 @@ func TestVerdictOnARefill(t *testing.T) {
 		if c.omitted != 0 {
 			a.NoteOmitted(c.omitted)
 		}
-		if got, consumers := a.takeVerdict(); got != c.want || got == refillDiffers && len(consumers) != 1 {
+		if got, consumers := a.takeVerdict(); got != c.want || got == resentDifferently && len(consumers) != 1 {
 			t.Errorf("%s: the verdict is %d for %d consumers, want %d", name, got, len(consumers), c.want)
 		}
 		if again, _ := a.takeVerdict(); again != noVerdict {

@@ -8,9 +8,9 @@ import (
 	"outbox-relay/internal/event"
 )
 
-// Refill has the consumers that are beyond the stream's end while the relay resends the lost events. They miss nothing if each
+// ConsumerWatch has the consumers that are beyond the stream's end while the relay resends the lost events. They miss nothing if each
 // event gets its original sequence, so they aren't reported yet. The record lets the next session decide after a crash.
-type Refill struct {
+type ConsumerWatch struct {
 	Consumers []ConsumerAhead `json:"consumers,omitempty"`
 	// Until is the sequence that the resent events must reach. It is 0 if no consumer waits for that.
 	Until   uint64  `json:"until,omitempty"`
@@ -34,7 +34,7 @@ func (s Sending) MayBeOriginalSequence(sequence uint64, at event.Position) bool 
 	return at.Commit < s.End
 }
 
-// NoteRefill replaces Facts.Refill. The zero value ends it.
-func (r *Record) NoteRefill(ctx context.Context, refill Refill) error {
-	return r.store(ctx, Facts{Refill: &refill})
+// NoteConsumerWatch replaces Facts.ConsumerWatch. The zero value ends it.
+func (r *Record) NoteConsumerWatch(ctx context.Context, watch ConsumerWatch) error {
+	return r.store(ctx, Facts{ConsumerWatch: &watch})
 }

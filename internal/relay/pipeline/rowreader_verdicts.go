@@ -17,49 +17,49 @@ import (
 //
 // If an earlier session may have sent the row, publishing can pause while the relay waits for that message to arrive.
 // reportNotSent explains this pause in the log, once per session.
-func (f *follower) reportNotSent(was origin, id string, reason telemetry.NotSent) {
-	f.report.Metrics.NotSent[reason].Inc()
-	if !f.hasNamedPause && f.changes.mayBeInTransit(was) {
-		f.hasNamedPause = true
-		f.report.Log.Info("skipping a row that an earlier session may have sent: publishing can pause for up to 30s", "id", id, "reason", string(reason))
+func (rr *rowReader) reportNotSent(was origin, id string, reason telemetry.NotSent) {
+	rr.report.Metrics.NotSent[reason].Inc()
+	if !rr.hasNamedPause && rr.changes.mayBeInTransit(was) {
+		rr.hasNamedPause = true
+		rr.report.Log.Info("skipping a row that an earlier session may have sent: publishing can pause for up to 30s", "id", id, "reason", string(reason))
 	}
 }
 
 // noteDeletedRow reports that an insert is sent with its values from WAL. If it replaces a message that the stream has lost, that
 // message had the row's committed content, which nobody has any more.
-func (f *follower) noteDeletedRow(in *insert) {
+func (rr *rowReader) noteDeletedRow(in *insert) {
 	switch {
 	case in.event.Emitted:
-	case f.isRepeat(&in.event):
-		f.resentInserts = append(f.resentInserts, in.id)
+	case rr.isRepeat(&in.event):
+		rr.resentInserts = append(rr.resentInserts, in.id)
 	default:
-		f.report.Board.Raise(problem.RowsGone, "", "id", in.id)
+		rr.report.Board.Raise(problem.RowsGone, "", "id", in.id)
 	}
 }
 
 // reportResentInserts logs the ids that noteDeletedRow has collected.
-func (f *follower) reportResentInserts() {
-	for ids := range slices.Chunk(f.resentInserts, 100) {
-		f.report.Log.Warn("lost messages of deleted rows are sent again as they were inserted: these events may differ from the lost ones", "ids", ids,
+func (rr *rowReader) reportResentInserts() {
+	for ids := range slices.Chunk(rr.resentInserts, 100) {
+		rr.report.Log.Warn("lost messages of deleted rows are sent again as they were inserted: these events may differ from the lost ones", "ids", ids,
 			"remedy", "if the application updates rows after their insert, check these events, and write them again if necessary")
 	}
-	f.resentInserts = nil
+	rr.resentInserts = nil
 }
 
 // isRepeat reports whether the relay is resending the event because the stream has lost messages. The event must then be sent
 // even if its row is marked as published.
-func (f *follower) isRepeat(e *event.Event) bool {
-	return e.Position.Compare(f.recordedBefore) <= 0
+func (rr *rowReader) isRepeat(e *event.Event) bool {
+	return e.Position.Compare(rr.recordedBefore) <= 0
 }
 
 // judgeInsert returns the reason for skipping an insert, or an empty string if it is to be sent.
-func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, error) {
+func (rr *rowReader) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, error) {
 	e := &r.insert.event
 	if e.Emitted || r.isSendable {
 		return "", nil
 	}
 	row := r.row()
-	last, wasSent := f.sent.find(r.insert.id)
+	last, wasSent := rr.sent.find(r.insert.id)
 	switch {
 	case r.page.Unreadable:
 		return telemetry.Unreadable, nil
@@ -73,18 +73,18 @@ func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, e
 		return "", nil
 	case wasSent && last.index >= recorded && last.digest == row.Event.RowVersion.Digest:
 		return telemetry.Done, nil
-	case f.isRepeat(e) && (string(row.Event.Status) == "published" || r.page.HasOutcome(row)):
+	case rr.isRepeat(e) && (string(row.Event.Status) == "published" || r.page.HasOutcome(row)):
 		return "", nil
 	case string(row.Event.Status) == "failed":
 		// A failed row is always skipped. The query only determines which reason to report: either this event has failed, or an
 		// earlier event with the same id has.
-		if failed, err := f.publisher.rows.HasFailed(f.publisher.ctx, e); err != nil || failed {
+		if failed, err := rr.publisher.rows.HasFailed(rr.publisher.ctx, e); err != nil || failed {
 			return telemetry.Cancelled, err
 		}
 		return telemetry.Reused, nil
 	}
 	reason := judgeRow(row, r.page, e.DueAt)
-	if reason == "" && wasSent && r.page.Now.Sub(last.readAt) < f.duplicateWindow {
+	if reason == "" && wasSent && r.page.Now.Sub(last.readAt) < rr.duplicateWindow {
 		return telemetry.Reused, nil
 	}
 	return reason, nil
@@ -111,12 +111,12 @@ func judgeRow(row *mapping.Row, page *rowread.Page, knownDue []byte) telemetry.N
 
 // endsTransaction reports whether the given insert is the last one that its transaction will publish. Inserts that will be
 // skipped don't count. If the slice "later" ends before the transaction does, the result is false.
-func (f *follower) endsTransaction(sent *insert, later []reading, recorded uint64) (bool, error) {
+func (rr *rowReader) endsTransaction(sent *insert, later []reading, recorded uint64) (bool, error) {
 	isLast := sent.event.Last
 	for i := 0; !isLast && i < len(later); i++ {
 		next := later[i]
 		if isSameRow := next.insert.id == sent.id && next.row() != nil && !sent.event.Emitted; !isSameRow {
-			if reason, err := f.judgeInsert(next, recorded); reason == "" || err != nil {
+			if reason, err := rr.judgeInsert(next, recorded); reason == "" || err != nil {
 				// The transaction has another insert to send. Cache that result only if the insert is next in line. Otherwise
 				// the result could change before it is used.
 				later[i].isSendable = i == 0 && err == nil

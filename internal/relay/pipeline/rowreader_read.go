@@ -36,7 +36,7 @@ type tableGroups struct {
 	indexes map[string]int
 }
 
-func (f *follower) groupByTable(inserts []insert) tableGroups {
+func (rr *rowReader) groupByTable(inserts []insert) tableGroups {
 	groups := tableGroups{indexes: map[string]int{}}
 	for i := range inserts {
 		in := &inserts[i]
@@ -52,32 +52,32 @@ func (f *follower) groupByTable(inserts []insert) tableGroups {
 		wanted := &groups.wanted[groups.indexes[table]]
 		wanted.IDs = append(wanted.IDs, in.id)
 		wanted.XIDs = append(wanted.XIDs, in.event.XID)
-		wanted.Created.Add(f.publisher.partitionTime(&in.event))
+		wanted.Created.Add(rr.publisher.partitionTime(&in.event))
 	}
 	return groups
 }
 
 // readRows reads the current rows of the inserts, from all tables in one round trip. It stops at a size limit, or at an insert
 // whose transaction isn't visible yet. So the result can be shorter than the input, but it always includes the first insert.
-func (f *follower) readRows(inserts []insert) ([]reading, error) {
-	inserts = inserts[:min(len(inserts), f.readLimit)]
+func (rr *rowReader) readRows(inserts []insert) ([]reading, error) {
+	inserts = inserts[:min(len(inserts), rr.readLimit)]
 	// Wait only for the first insert's transaction to become visible. Waiting for later transactions would delay rows that can
 	// be sent already.
 	var awaited uint32
 	if first := &inserts[0].event; !first.Emitted {
 		awaited = first.XID
-	} else if err := f.publisher.awaitCommit(first); err != nil {
+	} else if err := rr.publisher.awaitCommit(first); err != nil {
 		return nil, err
 	}
-	groups := f.groupByTable(inserts)
-	pages, err := f.readPages(groups, awaited)
+	groups := rr.groupByTable(inserts)
+	pages, err := rr.readPages(groups, awaited)
 	if err != nil {
 		return nil, err
 	}
-	readings := groups.pairWithPages(inserts, pages, f.publisher.gate)
-	f.readLimit = min(2*f.readLimit, pageInserts)
+	readings := groups.pairWithPages(inserts, pages, rr.publisher.gate)
+	rr.readLimit = min(2*rr.readLimit, pageInserts)
 	if len(pages) > 1 && rowread.CountBytes(pages) >= pageRowBytes {
-		f.readLimit = len(readings)
+		rr.readLimit = len(readings)
 	}
 	return readings, nil
 }

@@ -10,12 +10,12 @@ import (
 	"outbox-relay/internal/relay/telemetry"
 )
 
-// follower publishes inserted rows when OUTBOX_FOLLOW=rows is set. In that mode, the slot supplies only the rows' ids and
+// rowReader publishes inserted rows when OUTBOX_FOLLOW=rows is set. In that mode, the slot supplies only the rows' ids and
 // order, and their content is read from the table.
 //
-// To read many rows with one query, the queue collects inserts until it is full or the slot is idle. The follower runs in the
+// To read many rows with one query, the queue collects inserts until it is full or the slot is idle. The rowReader runs in the
 // goroutine that reads the slot.
-type follower struct {
+type rowReader struct {
 	publisher *publisher
 	rows      CommittedRows
 	report    telemetry.Reporter
@@ -49,34 +49,34 @@ const pageRowBytes = 16 << 20
 
 // noteFound remembers which version of a row an earlier session stored in the stream. The row will be marked as published only
 // if it still has that version.
-func (f *follower) noteFound(index uint64, id string, version rowversion.Digest) {
-	_, recorded := f.publisher.tracker.Progress()
-	f.publisher.tracker.SetVersion(index, rowversion.Version{Digest: version})
-	f.sent.add(id, sentRow{index: index, digest: version}, recorded)
+func (rr *rowReader) noteFound(index uint64, id string, version rowversion.Digest) {
+	_, recorded := rr.publisher.tracker.Progress()
+	rr.publisher.tracker.SetVersion(index, rowversion.Version{Digest: version})
+	rr.sent.add(id, sentRow{index: index, digest: version}, recorded)
 }
 
 // publishRows reads the rows of the first inserts with one query, and sends, skips or parks each in order. It returns how many
 // inserts it has finished, also after an error.
-func (f *follower) publishRows(inserts []insert) (finished int, _ error) {
-	defer f.reportResentInserts()
-	_, recorded := f.publisher.tracker.Progress()
-	readings, err := f.readRows(inserts)
+func (rr *rowReader) publishRows(inserts []insert) (finished int, _ error) {
+	defer rr.reportResentInserts()
+	_, recorded := rr.publisher.tracker.Progress()
+	readings, err := rr.readRows(inserts)
 	if err != nil {
 		return 0, err
 	}
 	for _, r := range readings {
 		if row := r.row(); row != nil && r.insert.foundAt == 0 {
-			f.changes.add(r.insert.origin(), row)
+			rr.changes.add(r.insert.origin(), row)
 		}
 	}
-	if err := f.changes.write(f.publisher.ctx, recorded); err != nil {
+	if err := rr.changes.write(rr.publisher.ctx, recorded); err != nil {
 		return 0, err
 	}
 	for i, r := range readings {
-		if err := f.judgeHolds(readings[i:]); err != nil {
+		if err := rr.judgeHolds(readings[i:]); err != nil {
 			return i, err
 		}
-		if err := f.publishInsert(r, readings[i+1:], recorded); err != nil {
+		if err := rr.publishInsert(r, readings[i+1:], recorded); err != nil {
 			return i, err
 		}
 	}
@@ -88,22 +88,22 @@ func (f *follower) publishRows(inserts []insert) (finished int, _ error) {
 //
 // The argument "later" holds the inserts that follow this one. The argument "recorded" is the number of this session's events
 // that the checkpoint covered before the row was read.
-func (f *follower) publishInsert(r reading, later []reading, recorded uint64) error {
-	p := f.publisher
+func (rr *rowReader) publishInsert(r reading, later []reading, recorded uint64) error {
+	p := rr.publisher
 	e := &r.insert.event
 	row := r.row()
 	was := r.insert.origin()
 	if r.insert.foundAt != 0 {
-		f.noteGoneMessage(was, r.insert.id, r.page)
+		rr.noteGoneMessage(was, r.insert.id, r.page)
 		p.markFound(r.insert.index, r.insert.foundAt, e.AggregateType)
 		return nil
 	}
-	reason, err := f.judgeInsert(r, recorded)
+	reason, err := rr.judgeInsert(r, recorded)
 	switch {
 	case err != nil:
 		return err
 	case reason != "":
-		f.reportNotSent(was, r.insert.id, reason)
+		rr.reportNotSent(was, r.insert.id, reason)
 		switch reason {
 		case telemetry.Scheduled, telemetry.Reused:
 			p.notePostponed(was.index, &row.Event)
@@ -113,19 +113,19 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 		}
 		return p.skipEvent(r.insert.index, e.Position.Commit)
 	}
-	if e.Last, err = f.endsTransaction(r.insert, later, recorded); err != nil {
+	if e.Last, err = rr.endsTransaction(r.insert, later, recorded); err != nil {
 		return err
 	}
 	if row == nil {
-		f.noteDeletedRow(r.insert)
-		return f.sendWithoutRow(r.insert)
+		rr.noteDeletedRow(r.insert)
+		return rr.sendWithoutRow(r.insert)
 	}
 	committed := &row.Event
 	committed.Position = e.Position
 	committed.XID = e.XID
 	committed.Commit = e.Commit
 	committed.Last = e.Last
-	f.noteSending(was, row, r.page, recorded)
+	rr.noteSending(was, row, r.page, recorded)
 	if isParked, err := p.holds.parkIfFollower(was.index, committed); isParked || err != nil {
 		return err
 	}
@@ -133,8 +133,8 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 }
 
 // judgeHolds finds the followers among the rows, if the first row's aggregate may have a parked event.
-func (f *follower) judgeHolds(readings []reading) error {
-	p := f.publisher
+func (rr *rowReader) judgeHolds(readings []reading) error {
+	p := rr.publisher
 	if first := readings[0]; !first.isPending() || !p.holds.needsVerdict(first.insert.index, &first.row().Event) {
 		return nil
 	}
@@ -158,26 +158,26 @@ func (f *follower) judgeHolds(readings []reading) error {
 
 // noteGoneMessage handles a row that an earlier session has sent, but whose message is no longer in the stream. If the row is
 // provably unchanged since it was sent, it will be marked as published. Otherwise it stays pending, and is sent again later.
-func (f *follower) noteGoneMessage(was origin, id string, page *rowread.Page) {
+func (rr *rowReader) noteGoneMessage(was origin, id string, page *rowread.Page) {
 	if page.Unreadable {
-		f.noteUnreadableRow(was, id)
+		rr.noteUnreadableRow(was, id)
 		return
 	}
 	row := page.Rows[id]
-	if row != nil && f.changes.isAsSent(was, row) {
-		f.noteFound(was.index, id, row.Event.RowVersion.Digest)
+	if row != nil && rr.changes.isAsSent(was, row) {
+		rr.noteFound(was.index, id, row.Event.RowVersion.Digest)
 		return
 	}
-	f.publisher.tracker.SetVersion(was.index, rowversion.DontMark)
+	rr.publisher.tracker.SetVersion(was.index, rowversion.DontMark)
 	if row != nil && row.Pending() {
-		f.publisher.reportResend(id)
+		rr.publisher.reportResend(id)
 	}
 }
 
 // noteSending remembers which version of a row is about to be sent or parked. The caller must first save that version for crash
 // recovery, with changes.add and changes.write.
-func (f *follower) noteSending(was origin, row *mapping.Row, page *rowread.Page, recorded uint64) {
-	p := f.publisher
+func (rr *rowReader) noteSending(was origin, row *mapping.Row, page *rowread.Page, recorded uint64) {
+	p := rr.publisher
 	e := &row.Event
 	index := was.index
 	// A row with status "published" gets here only if NATS has lost its message. Resend it, but don't mark it as published
@@ -188,23 +188,23 @@ func (f *follower) noteSending(was origin, row *mapping.Row, page *rowread.Page,
 	} else {
 		p.tracker.SetVersion(index, e.RowVersion)
 	}
-	f.sent.add(string(e.ID), sentRow{index: index, digest: e.RowVersion.Digest, readAt: page.Now, read: page.Snapshot}, recorded)
-	if f.changes.isDoubtful(was, row) {
+	rr.sent.add(string(e.ID), sentRow{index: index, digest: e.RowVersion.Digest, readAt: page.Now, read: page.Snapshot}, recorded)
+	if rr.changes.isDoubtful(was, row) {
 		p.doubts.Store(index, true)
 	}
 }
 
 // sendWithoutRow sends an event with its values from WAL. No row will be marked as published for this event, even if one with
 // the same id is inserted later.
-func (f *follower) sendWithoutRow(in *insert) error {
+func (rr *rowReader) sendWithoutRow(in *insert) error {
 	e := &in.event
 	if e.RowVersion == (rowversion.Version{}) {
 		for _, value := range [][]byte{e.AggregateType, e.AggregateID, e.EventType, e.Payload, e.Headers, e.CreatedAt} {
-			f.hasher.Add(value)
+			rr.hasher.Add(value)
 		}
-		e.RowVersion.Digest = f.hasher.Sum()
+		e.RowVersion.Digest = rr.hasher.Sum()
 	}
-	f.publisher.tracker.SetVersion(in.index, rowversion.DontMark)
+	rr.publisher.tracker.SetVersion(in.index, rowversion.DontMark)
 	e.Emitted = true
-	return f.publisher.sendInsert(in.index, e, in.missing, in.defect)
+	return rr.publisher.sendInsert(in.index, e, in.missing, in.defect)
 }
