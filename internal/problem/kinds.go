@@ -187,7 +187,7 @@ var (
 		Message: "publishing is more than 30 s late", Ended: "publishing is on time again",
 		Remedy: "fix the cause that `outbox-relay status` names, or look where it says: the relay then catches up by itself"})
 	BulkUnderWay = declare(Kind{Name: "bulk_under_way", Effect: Notice, DescribedByAttr: true, LogsFirstOnly: true, Level: slog.LevelInfo,
-		Message: "new events wait for a backfill or replay that is advancing", Ended: "new events no longer wait for a backfill or replay",
+		Message: "new events wait for a backfill, replay or refill that is advancing", Ended: "new events no longer wait for a backfill, replay or refill",
 		Remedy: "none needed: they follow when it ends"})
 )
 

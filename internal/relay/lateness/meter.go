@@ -47,7 +47,7 @@ type Progress struct {
 	LastAck Ack
 	// Sweeping is how long the search for pending rows has been trying to catch up.
 	Sweeping time.Duration
-	// Bulk is "backfill" or "replay", whichever has advanced last, and BulkAdvancedAt says when.
+	// Bulk is "backfill", "replay" or "refill", whichever has advanced last, and BulkAdvancedAt says when.
 	Bulk           string
 	BulkAdvancedAt time.Time
 }
@@ -60,7 +60,7 @@ type Reading struct {
 	UnreadWAL time.Duration
 	// Sweep is Progress.Sweeping.
 	Sweep time.Duration
-	// Bulk names the backfill or replay that is advancing, or is empty.
+	// Bulk names the backfill, replay or refill that is advancing, or is empty.
 	Bulk string
 	// SpilledBytes is how much the walsender has written to disk during the delay, or just before it.
 	SpilledBytes int64

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint"
-	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/progress"
 	"outbox-relay/internal/relay/telemetry"
 )
@@ -75,14 +74,17 @@ func (t *tableRows) backfillPart(progress *backfillProgress) (more bool, err err
 	if err != nil || len(part.IDs) == 0 {
 		return false, err
 	}
-	batch := record.TableBatch{Source: record.Backfill, End: t.publisher.position, Part: part.Number, IDs: part.IDs}
-	if err := t.addVersions(&batch); err != nil {
+	b := newBatch(backfillKind)
+	b.rows.End = t.publisher.position
+	b.rows.Part = part.Number
+	b.rows.IDs = part.IDs
+	if err := t.addVersions(b); err != nil {
 		return false, err
 	}
-	if err := t.journal.BeginBatch(t.publisher.ctx, batch); err != nil {
+	if err := t.journal.BeginBatch(t.publisher.ctx, b.rows); err != nil {
 		return false, err
 	}
-	return true, t.publishBatch(batch, progress)
+	return true, t.publishBatch(b, progress)
 }
 
 // listBacklog stores the ids of the rows that the backfill must publish, and then closes the snapshot in which it found them.
@@ -109,7 +111,7 @@ func (t *tableRows) listBacklog() error {
 			break
 		}
 		rows += len(ids)
-		t.publisher.progress.noteAdvance(record.Backfill)
+		t.publisher.progress.noteAdvance(backfillKind)
 		if err := t.list.Add(ctx, checkpoint.BacklogPart{Number: number, IDs: ids}); err != nil {
 			return err
 		}

@@ -78,11 +78,11 @@ func describeFollower(first string) string { return fault.ParkedAsFollower.Reaso
 // noteParked is called when the pipeline itself parks an event. No later event has reached the sender yet.
 func (h *holds) noteParked(e *event.Event, reason string) {
 	aggregate, canHold := h.findAggregate(e)
-	if !canHold || h.publisher.source == record.Replay {
+	if !canHold {
 		return
 	}
 	h.known.add(aggregate)
-	if h.publisher.source != "" && !fault.ParkedAsFollower.Begins(reason) {
+	if h.publisher.kind() != slotKind && !fault.ParkedAsFollower.Begins(reason) {
 		h.page[aggregate] = pageHold{next: h.page[aggregate].next, blocker: string(e.ID)}
 	}
 }
@@ -109,7 +109,7 @@ func (h *holds) noteRejected(ctx context.Context, index uint64, e *event.Event, 
 // sink.Listener.
 func (p *publisher) CheckHold(e *event.Event) error {
 	h := p.holds
-	if h.known.size.Load() == 0 || p.source == record.Replay {
+	if h.known.size.Load() == 0 || !p.kind().obeysHolds {
 		return nil
 	}
 	aggregate, canHold := h.findAggregate(e)

@@ -91,7 +91,7 @@ func (p *Pipeline) releaseInOrder(ctx context.Context, aggregates []event.Aggreg
 	return nil
 }
 
-// publishFollowers publishes the followers at the front of the aggregates' holds, as one retry with the given commit LSN.
+// publishFollowers publishes the followers at the front of the aggregates' holds, as one batch with the given commit LSN.
 func (t *tableRows) publishFollowers(aggregates []event.Aggregate, at event.Position) error {
 	p := t.publisher
 	if err := p.drain(); err != nil {
@@ -101,20 +101,20 @@ func (t *tableRows) publishFollowers(aggregates []event.Aggregate, at event.Posi
 	if err != nil {
 		return err
 	}
-	batch := record.TableBatch{Source: record.Retry}
+	b := newBatch(releaseKind)
 	for _, aggregate := range aggregates {
-		batch.IDs = append(batch.IDs, listFirstFollowers(holds[aggregate])...)
+		b.rows.IDs = append(b.rows.IDs, listFirstFollowers(holds[aggregate])...)
 	}
-	if len(batch.IDs) == 0 {
+	if len(b.rows.IDs) == 0 {
 		return nil
 	}
-	batch.End = event.Position{Commit: at.Commit, Ordinal: uint64(len(batch.IDs))}
-	if err := t.addVersions(&batch); err != nil {
+	b.rows.End = event.Position{Commit: at.Commit, Ordinal: uint64(len(b.rows.IDs))}
+	if err := t.addVersions(b); err != nil {
 		return err
 	}
 	t.report.Releases.Mention("publishing followers: the event that held them is no longer parked")
 	t.report.Releases.Lapse("no more followers published")
-	if err := t.publishRequested(batch); err != nil {
+	if err := t.publishRequested(b); err != nil {
 		return err
 	}
 	_, err = p.holds.trimEach(aggregates, 1)

@@ -18,7 +18,7 @@ type pageHold struct {
 
 // beginPage reads the holds of a page of rows, for any batch but a replay. It returns the ids of the rows that are followers, and
 // that the batch releases.
-func (h *holds) beginPage(source record.Source, rows map[string]*mapping.Row) (released map[string]bool, _ error) {
+func (h *holds) beginPage(kind *rowKind, rows map[string]*mapping.Row) (released map[string]bool, _ error) {
 	clear(h.page)
 	mustRead := h.known.countRejected() > maxRejected
 	var failed []string
@@ -27,7 +27,7 @@ func (h *holds) beginPage(source record.Source, rows map[string]*mapping.Row) (r
 			continue
 		}
 		mustRead = mustRead || h.mayBeHeld(&row.Event)
-		if source == record.Retry && string(row.Event.Status) == "failed" {
+		if kind.sends == pendingRowsAndFollowers && string(row.Event.Status) == "failed" {
 			failed = append(failed, id)
 		}
 	}
@@ -73,11 +73,12 @@ func (h *holds) findFollowers(ids []string) (map[string]bool, error) {
 	if len(ids) == 0 {
 		return nil, nil
 	}
-	slices.Sort(ids)
 	states, err := h.list.ReadStates(h.publisher.ctx, ids)
 	followers := map[string]bool{}
 	for id, state := range states {
-		followers[id] = state == record.Following
+		if state == record.Following {
+			followers[id] = true
+		}
 	}
 	return followers, err
 }
@@ -109,11 +110,11 @@ func (h *holds) endBatch() {
 }
 
 // beginPage prepares a page of rows for their holds. A follower's row says "failed", but a batch that releases it treats it as pending.
-func (t *tableRows) beginPage(b record.TableBatch, rows map[string]*mapping.Row) (err error) {
-	if b.Source == record.Replay {
+func (t *tableRows) beginPage(b *batch, rows map[string]*mapping.Row) (err error) {
+	if !b.kind.obeysHolds {
 		return nil
 	}
-	t.released, err = t.publisher.holds.beginPage(b.Source, rows)
+	t.released, err = t.publisher.holds.beginPage(b.kind, rows)
 	for id, isReleased := range t.released {
 		if isReleased {
 			rows[id].Event.Status = []byte("pending")

@@ -3,12 +3,12 @@ package pipeline
 import (
 	"context"
 
-	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/event/rowversion"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/relay/lateness"
+	"outbox-relay/internal/relay/telemetry"
 	"outbox-relay/sink/route"
 	"outbox-relay/sink/window"
 )
@@ -44,21 +44,21 @@ func (p *publisher) StoredIn(stream string, s window.Stored) {
 
 func (p *publisher) reportStored(stream string, s window.Stored) {
 	e := s.Event
-	var source record.Source
-	// An event without a commit time came from the table instead of the slot. p.source says why it was read, for example for a
-	// retry or a backfill.
+	var job telemetry.Job
+	// An event without a commit time came from the table instead of the slot.
 	if e.Commit.IsZero() {
-		source = p.source
-		p.progress.noteAdvance(source)
+		kind := p.kind()
+		job = kind.name
+		p.progress.noteAdvance(kind)
 	} else if !s.Sent.IsZero() {
 		p.progress.noteAck(lateness.Ack{At: s.Answered, Commit: e.Commit})
 	}
 	if s.Sent.IsZero() {
-		p.report.Metrics.CountAlreadyStored(e.AggregateType, source)
+		p.report.Metrics.CountAlreadyStored(e.AggregateType, job)
 		return
 	}
 	p.trace.Done(e, stream, s.Sequence, s.Sent, s.Answered, "")
-	p.report.Metrics.CountStored(s, source)
+	p.report.Metrics.CountStored(s, job)
 }
 
 func (p *publisher) isDoubtful(index uint64) bool {
@@ -145,10 +145,10 @@ func (p *publisher) Waiting(why *fault.Error) {
 	p.report.Board.Raise(problem.EventWaits, "", "reason", why.What, "remedy", why.Remedy)
 }
 
-// IsParked reports whether an operator has parked the event that the sender is trying to publish. In a replay it returns false,
-// because a replay must publish even parked rows.
+// IsParked reports whether an operator has parked the event that the sender is trying to publish. It returns false for a job
+// that publishes even parked rows.
 func (p *publisher) IsParked(ctx context.Context, e *event.Event) (bool, error) {
-	if e.Run != "" && !e.Swept {
+	if p.kind().sends == allRows {
 		return false, nil
 	}
 	return p.rows.IsParkedByHand(ctx, e)

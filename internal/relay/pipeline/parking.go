@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/skipped"
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/event"
@@ -62,7 +61,7 @@ func (p *publisher) Rejected(ctx context.Context, index uint64, e *event.Event, 
 // OUTBOX_ON_REJECT=halt returns a *Halt. A replay is only skipped, since its row already says that the event was published.
 // Both the reader and the sender call it.
 func (p *publisher) decideToPark(ctx context.Context, index uint64, e *event.Event, reason string) (bool, error) {
-	if p.source == record.Replay {
+	if p.kind().onRejection == skip {
 		p.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: e.Position})
 		p.tracker.Skip(index)
 		p.report.Log.Warn("event can't be replayed", "id", string(e.ID), "run", e.Run, "reason", reason)
@@ -119,13 +118,13 @@ func (p *publisher) trackAsParked(index uint64, e *event.Event, reason string, h
 // leavesToSweep reports whether the sweep can publish an event that the stream refuses: its row is pending again within
 // the duplicate window. In a takeover, the other message is a poller's, which may have been consumed.
 func (p *publisher) leavesToSweep(e *event.Event, reason string) bool {
-	return p.followsRows && fault.ParkedAsDuplicate.Begins(reason) && !e.Emitted && !e.Swept && (p.source != record.Backfill || !p.takesOver)
+	return p.followsRows && fault.ParkedAsDuplicate.Begins(reason) && !e.Emitted && !e.Swept && (p.kind() != backfillKind || !p.takesOver)
 }
 
 // haltsBefore reports whether the relay stops before the event. It passes an event that an operator has parked by
 // hand, and one that failed before and is being retried: that one fails again.
 func (p *publisher) haltsBefore(ctx context.Context, e *event.Event) (bool, error) {
-	if !p.halt || p.source == record.Retry {
+	if !p.halt || p.kind().onRejection == parkAgain {
 		return false, nil
 	}
 	failed, err := p.rows.HasFailed(ctx, e)

@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/relay/lateness"
 )
 
@@ -31,14 +30,14 @@ func (p *progressRecord) noteAck(ack lateness.Ack) {
 	p.times.LastAck = ack
 }
 
-// noteAdvance says that work from the table has advanced. Only a backfill or replay is expected to hold up new events for long.
-func (p *progressRecord) noteAdvance(source record.Source) {
-	if source != record.Backfill && source != record.Replay {
+// noteAdvance says that work from the table has advanced.
+func (p *progressRecord) noteAdvance(kind *rowKind) {
+	if !kind.isBulk {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.times.Bulk = string(source)
+	p.times.Bulk = string(kind.name)
 	p.times.BulkAdvancedAt = time.Now()
 }
 

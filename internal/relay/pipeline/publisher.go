@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint"
-	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/outbox/mapping"
@@ -48,10 +47,8 @@ type publisher struct {
 	// position is that of the last event that was added to the tracker. Only the reader's goroutine uses
 	// it.
 	position event.Position
-	// source says why rows are being published from the table; empty: events come out of the slot. The
-	// chain's goroutine reads it without a lock, which is safe since it changes only while nothing is in
-	// flight.
-	source record.Source
+	// batch is being published from the table. It is nil while the events come from the slot.
+	batch atomic.Pointer[batch]
 	// found says which of the first events the stream already has. The chain's goroutine calls only
 	// allowsCheckpointAt, which is safe for that.
 	found foundEvents
@@ -109,7 +106,7 @@ func (p *publisher) findStored(index uint64, at event.Position, id []byte, e *ev
 // markFound gives such an event its outcome.
 func (p *publisher) markFound(index, sequence uint64, aggregateType []byte) {
 	p.tracker.Stored(index, sequence, p.found.allowsCheckpointAt(index))
-	p.report.Metrics.CountAlreadyStored(aggregateType, p.source)
+	p.report.Metrics.CountAlreadyStored(aggregateType, p.kind().name)
 }
 
 // stopIfOnlyRecording ends a session with Config.OnlyRecords, once it has recorded the events that the stream has. Call it before

@@ -53,7 +53,10 @@ func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Reque
 	if err := p.gate.Await(p.ctx, xid, end.Commit); err != nil {
 		return err
 	}
-	states, err := t.rows.States(p.ctx, r.IDs, r.Run != "")
+	b := newBatch(findRequestedKind(r))
+	b.rows.Run = r.Run
+	b.rows.End = end
+	states, err := t.rows.States(p.ctx, r.IDs, b.kind.sends == allRows)
 	if errors.Is(err, errclass.ErrPostponed) {
 		return p.skipRequest(end, xid)
 	}
@@ -67,47 +70,50 @@ func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Reque
 	if err != nil {
 		return err
 	}
-	batch := record.TableBatch{Source: record.Retry, Run: r.Run, End: end}
-	if r.Run != "" {
-		batch.Source = record.Replay
-	}
 	for i, id := range r.IDs {
-		if state, ok := states[id]; ok && (r.Run != "" || state.Status == "pending" && state.Attempts == r.Attempts[i]) {
-			batch.IDs = append(batch.IDs, id)
-			batch.Versions = append(batch.Versions, state.Version)
+		if state, ok := states[id]; ok && (b.kind.sends == allRows || state.Status == "pending" && state.Attempts == r.Attempts[i]) {
+			b.rows.IDs = append(b.rows.IDs, id)
+			b.rows.Versions = append(b.rows.Versions, state.Version)
 		}
 	}
-	t.reportRequest(batch, len(r.IDs)-len(batch.IDs))
-	if len(batch.IDs) == 0 {
+	t.reportRequest(b, len(r.IDs)-len(b.rows.IDs))
+	if len(b.rows.IDs) == 0 {
 		return p.skipRequest(end, xid)
 	}
-	return t.publishRequested(batch)
+	return t.publishRequested(b)
 }
 
-// publishRequested publishes the rows of a retry or replay, and waits until the results are recorded in Postgres.
-func (t *tableRows) publishRequested(batch record.TableBatch) error {
+func findRequestedKind(r event.Request) *rowKind {
+	if r.Run != "" {
+		return replayKind
+	}
+	return retryKind
+}
+
+// publishRequested publishes the rows of a retry, release or replay, and waits until the results are recorded in Postgres.
+func (t *tableRows) publishRequested(b *batch) error {
 	p := t.publisher
 	// Read the size limits again: an event that was too large may fit now.
 	if err := p.sender.Refresh(p.ctx); err != nil {
 		return err
 	}
-	if err := t.journal.BeginBatch(p.ctx, batch); err != nil {
+	if err := t.journal.BeginBatch(p.ctx, b.rows); err != nil {
 		return err
 	}
 	// Rerun the health checks afterwards. If the retry succeeds, their warning about parked events may be out of date.
 	defer t.report.Board.AskForSurvey()
-	return t.publishBatch(batch, nil)
+	return t.publishBatch(b, nil)
 }
 
 // reportRequest logs how many rows of a request are published, and how many are left out.
-func (t *tableRows) reportRequest(b record.TableBatch, leftOut int) {
-	if len(b.IDs) > 0 {
-		t.report.Log.Info("publishing requested rows", "source", string(b.Source), "events", len(b.IDs), "position", b.End.String(), "run", b.Run)
+func (t *tableRows) reportRequest(b *batch, leftOut int) {
+	if len(b.rows.IDs) > 0 {
+		t.report.Log.Info("publishing requested rows", "source", string(b.kind.name), "events", len(b.rows.IDs), "position", b.rows.End.String(), "run", b.rows.Run)
 	}
 	if leftOut > 0 {
 		t.report.Metrics.Unmatched.Add(float64(leftOut))
 		t.report.Log.Warn("skipped requested rows: deleted or changed since",
-			"source", string(b.Source), "left_out", leftOut, "position", b.End.String(), "run", b.Run)
+			"source", string(b.kind.name), "left_out", leftOut, "position", b.rows.End.String(), "run", b.rows.Run)
 	}
 }
 
@@ -119,19 +125,36 @@ func (t *tableRows) ignoreRequest(err error, at event.Position) {
 }
 
 // resumeBatch publishes the rest of a batch that an earlier session left unfinished.
-func (t *tableRows) resumeBatch(b record.TableBatch) error {
-	if err := t.journal.ResumeBatch(t.publisher.ctx, b); err != nil {
+func (t *tableRows) resumeBatch(stored record.TableBatch) error {
+	if err := t.journal.ResumeBatch(t.publisher.ctx, stored); err != nil {
 		return err
 	}
-	t.report.Log.Info("resuming an unfinished batch of rows from the table", "source", string(b.Source), "events", len(b.Left()))
-	return t.publishBatch(b, nil)
+	kind, err := t.findStoredKind(stored)
+	if err != nil {
+		return err
+	}
+	t.report.Log.Info("resuming an unfinished batch of rows from the table", "source", string(kind.name), "events", len(stored.Left()))
+	return t.publishBatch(&batch{rows: stored, kind: kind}, nil)
+}
+
+// findStoredKind returns the job of a saved batch. A release is saved like a retry, but only a release has followers among its rows.
+func (t *tableRows) findStoredKind(stored record.TableBatch) (*rowKind, error) {
+	kind := storedKinds[stored.Source]
+	if kind != retryKind {
+		return kind, nil
+	}
+	followers, err := t.publisher.holds.findFollowers(stored.Left())
+	if len(followers) > 0 {
+		kind = releaseKind
+	}
+	return kind, err
 }
 
 // publishBatch publishes the remaining rows of a batch, and waits until their outcomes are recorded in Postgres. The batch must
 // have been saved with BeginBatch. The progress argument may be nil.
-func (t *tableRows) publishBatch(b record.TableBatch, progress *backfillProgress) error {
-	t.publisher.source = b.Source
-	for place := b.Done; place < len(b.IDs); {
+func (t *tableRows) publishBatch(b *batch, progress *backfillProgress) error {
+	t.publisher.batch.Store(b)
+	for place := b.rows.Done; place < len(b.rows.IDs); {
 		n, err := t.publishPage(b, place)
 		if err != nil {
 			return err
@@ -145,13 +168,13 @@ func (t *tableRows) publishBatch(b record.TableBatch, progress *backfillProgress
 		return err
 	}
 	t.publisher.holds.endBatch()
-	t.publisher.source = "" // all of the batch's events are finished
+	t.publisher.batch.Store(nil)
 	return nil
 }
 
-// publishPage reads as many of the batch's rows as fit into one query, starting at b.IDs[place], and publishes them. It returns
+// publishPage reads as many of the batch's rows as fit into one query, starting at b.rows.IDs[place], and publishes them. It returns
 // how many ids it has handled.
-func (t *tableRows) publishPage(b record.TableBatch, place int) (int, error) {
+func (t *tableRows) publishPage(b *batch, place int) (int, error) {
 	// Parked events stay in memory until they are written to Postgres. If they are large, wait for that write before reading more rows.
 	if parked := t.publisher.barrier.bytes; parked > barrierBytes {
 		if err := t.publisher.awaitBarrier(); err != nil {
@@ -161,15 +184,15 @@ func (t *tableRows) publishPage(b record.TableBatch, place int) (int, error) {
 	}
 	// Send buffered messages now, so that they don't wait for the query.
 	t.publisher.sender.Flush()
-	if t.rowReader != nil && b.Source != record.Replay {
+	if t.rowReader != nil && b.kind.sends != allRows {
 		return t.publishFollowedPage(b, place)
 	}
-	rows, n, err := t.readRows(b.IDs[place:])
+	rows, n, err := t.readRows(b.rows.IDs[place:])
 	if err == nil {
 		err = t.beginPage(b, rows)
 	}
 	for i := place; i < place+n && err == nil; i++ {
-		err = t.publishRow(b, i, rows[b.IDs[i]])
+		err = t.publishRow(b, i, rows[b.rows.IDs[i]])
 	}
 	return n, err
 }
@@ -177,7 +200,7 @@ func (t *tableRows) publishPage(b record.TableBatch, place int) (int, error) {
 // readRows reads the rows with the given ids, up to a size limit. It also returns how many of the ids it got through. Rows that
 // must be skipped, such as deleted ones, are missing from the map.
 func (t *tableRows) readRows(ids []string) (map[string]*mapping.Row, int, error) {
-	isReplay := t.publisher.source == record.Replay
+	isReplay := t.publisher.kind().sends == allRows
 	rows, n, err := t.rows.Read(t.publisher.ctx, ids, t.publisher.sender.LargestEvent(), isReplay)
 	switch {
 	case isReplay && t.rows.FailsAlone(err):
@@ -192,20 +215,20 @@ func (t *tableRows) readRows(ids []string) (map[string]*mapping.Row, int, error)
 	return rows, n, err
 }
 
-// trackRow registers the row b.IDs[place] with the checkpoint.Tracker. If the row's message is already in the stream, trackRow
+// trackRow registers the row b.rows.IDs[place] with the checkpoint.Tracker. If the row's message is already in the stream, trackRow
 // also returns that message.
 //
 // Only the last row of a batch advances the checkpoint's position. So the checkpoint can't pass a retry or replay request until
 // all requested rows are done.
-func (t *tableRows) trackRow(b record.TableBatch, place int) (index uint64, m foundMessage, isStored bool, err error) {
+func (t *tableRows) trackRow(b *batch, place int) (index uint64, m foundMessage, isStored bool, err error) {
 	p := t.publisher
 	if err := p.stopIfOnlyRecording(); err != nil {
 		return 0, m, false, err
 	}
 	at := t.publisher.position
-	id := []byte(event.MessageID(b.IDs[place], b.Run))
-	if place == len(b.IDs)-1 {
-		at = b.End
+	id := []byte(event.MessageID(b.rows.IDs[place], b.rows.Run))
+	if place == len(b.rows.IDs)-1 {
+		at = b.rows.End
 	}
 	if index, err = p.tracker.Add(p.ctx, at, 0, id); err == nil {
 		m, isStored = p.findStored(index, at, id, nil)
@@ -224,8 +247,8 @@ func (t *tableRows) markFound(index, sequence uint64, row *mapping.Row) {
 	p.markFound(index, sequence, row.Event.AggregateType)
 }
 
-// publishRow publishes the row b.IDs[place]. It skips a deleted row. Except in a replay, it also skips a row that is no longer pending.
-func (t *tableRows) publishRow(b record.TableBatch, place int, row *mapping.Row) error {
+// publishRow publishes the row b.rows.IDs[place]. It skips a deleted row. Except in a replay, it also skips a row that is no longer pending.
+func (t *tableRows) publishRow(b *batch, place int, row *mapping.Row) error {
 	p := t.publisher
 	// Call messagePosition even if the row won't be sent, because the call also advances the backfill's row counter.
 	position := t.messagePosition(b, place)
@@ -248,19 +271,19 @@ func (t *tableRows) publishRow(b record.TableBatch, place int, row *mapping.Row)
 		t.markFound(index, m.sequence, row)
 		return nil
 	}
-	if row == nil || b.Run == "" && !row.Pending() {
+	if row == nil || b.kind.sends != allRows && !row.Pending() {
 		return p.skipEvent(index, p.position.Commit)
 	}
-	row.Event.Run = b.Run
+	row.Event.Run = b.rows.Run
 	row.Event.Position = position
 	return t.sendUnlessHeld(index, row)
 }
 
 // messagePosition returns the position for the message's headers. Rows of a backfill have no commit LSN, and get only a running number.
-func (t *tableRows) messagePosition(b record.TableBatch, place int) event.Position {
-	if b.Source == record.Backfill {
+func (t *tableRows) messagePosition(b *batch, place int) event.Position {
+	if b.kind == backfillKind {
 		t.number++
 		return event.Position{Ordinal: t.number}
 	}
-	return event.Position{Commit: b.End.Commit, Ordinal: b.End.Ordinal - uint64(len(b.IDs)-1-place)}
+	return event.Position{Commit: b.rows.End.Commit, Ordinal: b.rows.End.Ordinal - uint64(len(b.rows.IDs)-1-place)}
 }

@@ -3,7 +3,6 @@ package pipeline
 import (
 	"errors"
 
-	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/event/rowversion"
 	"outbox-relay/internal/outbox"
@@ -23,39 +22,37 @@ func (t *tableRows) readStates(ids []string) (map[string]outbox.RowState, error)
 	return states, err
 }
 
-// selectPending returns the batch without the rows that are no longer pending. It also fills in b.Versions for the remaining rows.
-func (t *tableRows) selectPending(b record.TableBatch) (record.TableBatch, error) {
-	ids := b.IDs
+// addPending adds the rows that are still pending to the batch, with their versions.
+func (t *tableRows) addPending(b *batch, ids []string) error {
 	states, err := t.readStates(ids)
-	b.IDs = nil
 	for _, id := range ids {
 		if state := states[id]; state.Status == "pending" {
-			b.IDs = append(b.IDs, id)
-			b.Versions = append(b.Versions, state.Version)
+			b.rows.IDs = append(b.rows.IDs, id)
+			b.rows.Versions = append(b.rows.Versions, state.Version)
 		}
 	}
-	return b, err
+	return err
 }
 
-// addVersions reads the current versions of the batch's rows into b.Versions. After a crash, the versions show whether a row
+// addVersions reads the current versions of the batch's rows into b.rows.Versions. After a crash, the versions show whether a row
 // has changed since it was sent, even if its message has left the stream.
-func (t *tableRows) addVersions(b *record.TableBatch) error {
+func (t *tableRows) addVersions(b *batch) error {
 	if t.rowReader == nil {
 		return nil
 	}
-	states, err := t.readStates(b.IDs)
-	for _, id := range b.IDs {
-		b.Versions = append(b.Versions, states[id].Version)
+	states, err := t.readStates(b.rows.IDs)
+	for _, id := range b.rows.IDs {
+		b.rows.Versions = append(b.rows.Versions, states[id].Version)
 	}
 	return err
 }
 
 // publishFollowedPage is publishPage for OUTBOX_FOLLOW=rows. It reads as many rows as fit into one query, starting at
-// b.IDs[place], and publishes them. It returns how many ids it has handled.
-func (t *tableRows) publishFollowedPage(b record.TableBatch, place int) (int, error) {
+// b.rows.IDs[place], and publishes them. It returns how many ids it has handled.
+func (t *tableRows) publishFollowedPage(b *batch, place int) (int, error) {
 	p := t.publisher
 	_, recorded := p.tracker.Progress()
-	wanted := rowread.Wanted{IDs: b.IDs[place:min(place+pageInserts, len(b.IDs))]}
+	wanted := rowread.Wanted{IDs: b.rows.IDs[place:min(place+pageInserts, len(b.rows.IDs))]}
 	pages, err := t.rowReader.rows.Read(p.ctx, []rowread.Wanted{wanted}, 0, p.sender.LargestEvent(), pageRowBytes)
 	if err != nil {
 		return 0, err
@@ -72,17 +69,17 @@ func (t *tableRows) publishFollowedPage(b record.TableBatch, place int) (int, er
 	return page.Answered, nil
 }
 
-// publishFollowedRow publishes the row b.IDs[place] if it is still pending and due, and the stream doesn't have it yet.
-func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *rowread.Page, recorded uint64) error {
+// publishFollowedRow publishes the row b.rows.IDs[place] if it is still pending and due, and the stream doesn't have it yet.
+func (t *tableRows) publishFollowedRow(b *batch, place int, page *rowread.Page, recorded uint64) error {
 	p := t.publisher
 	f := t.rowReader
-	id := b.IDs[place]
+	id := b.rows.IDs[place]
 	row := page.Rows[id]
 	position := t.messagePosition(b, place)
 	index, m, isStored, err := t.trackRow(b, place)
 	announced := origin{position: position, index: index}
-	if place < len(b.Versions) {
-		announced.version = rowversion.Parse(b.Versions[place])
+	if place < len(b.rows.Versions) {
+		announced.version = rowversion.Parse(b.rows.Versions[place])
 	}
 	switch {
 	case err != nil:
@@ -114,8 +111,8 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 	case isReverted:
 		return p.skipEvent(index, p.position.Commit)
 	}
-	e.Run = b.Run
-	e.Swept = b.Source == record.Sweep
+	e.Run = b.rows.Run
+	e.Swept = b.kind == sweepKind
 	e.Position = position
 	f.changes.add(announced, row)
 	if err := f.changes.write(p.ctx, recorded); err != nil {
@@ -130,11 +127,11 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 
 // excludeIfReverted reports whether a row that the sweeper found was already sent, and is pending only because a trigger has
 // reverted the relay's update. Such a row is excluded from later sweeps.
-func (t *tableRows) excludeIfReverted(b record.TableBatch, e *event.Event, recorded uint64) (bool, error) {
+func (t *tableRows) excludeIfReverted(b *batch, e *event.Event, recorded uint64) (bool, error) {
 	f := t.rowReader
 	id := string(e.ID)
 	last, wasSent := f.sent.find(id)
-	if b.Source != record.Sweep || !wasSent || last.digest != e.RowVersion.Digest {
+	if b.kind != sweepKind || !wasSent || last.digest != e.RowVersion.Digest {
 		return false, nil
 	}
 	// Refresh the row's entry in the cache of sent rows. If it were evicted, a later search would find the row pending and send it again.

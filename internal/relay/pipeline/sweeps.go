@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/outbox/sweep"
 )
@@ -82,19 +81,20 @@ func (t *tableRows) publishSwept(idsByTable [][]string, at event.Position, asked
 			if err := t.publisher.drain(); err != nil {
 				return published, err
 			}
-			batch, err := t.selectPending(record.TableBatch{Source: record.Sweep, Run: sweep.Run(asked), IDs: ids})
-			if err != nil {
+			b := newBatch(sweepKind)
+			b.rows.Run = sweep.Run(asked)
+			if err := t.addPending(b, ids); err != nil {
 				return published, err
 			}
-			if len(batch.IDs) == 0 {
+			if len(b.rows.IDs) == 0 {
 				continue
 			}
-			published += len(batch.IDs)
-			batch.End = event.Position{Commit: at.Commit, Ordinal: uint64(published)}
-			if err := t.journal.BeginBatch(t.publisher.ctx, batch); err != nil {
+			published += len(b.rows.IDs)
+			b.rows.End = event.Position{Commit: at.Commit, Ordinal: uint64(published)}
+			if err := t.journal.BeginBatch(t.publisher.ctx, b.rows); err != nil {
 				return published, err
 			}
-			if err := t.publishBatch(batch, nil); err != nil {
+			if err := t.publishBatch(b, nil); err != nil {
 				return published, err
 			}
 		}

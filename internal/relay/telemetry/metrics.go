@@ -6,7 +6,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 
-	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/skipped"
 	"outbox-relay/internal/event"
 	"outbox-relay/sink/window"
@@ -34,7 +33,7 @@ type Metrics struct {
 	// be read.
 	Ignored, Unmatched prometheus.Counter
 	// These count the events that were published from the table instead of the slot.
-	replayed, backfilled, swept prometheus.Counter
+	replayed, backfilled, swept, released, refilled prometheus.Counter
 	// followers counts the events that were parked behind an earlier one of their aggregate.
 	followers prometheus.Counter
 	// recorded counts the events whose result, such as stored or parked, has been written to Postgres. Leftovers counts the
@@ -137,6 +136,8 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	m.replayed = counter("events_replayed_total", "Events published again by a replay.")
 	m.backfilled = counter("events_backfilled_total", "Events published from the table, since the slot did not deliver them.")
 	m.swept = counter("events_swept_total", "Events published by the sweep: they fell due, or were pending again (OUTBOX_FOLLOW=rows).")
+	m.released = counter("events_released_total", "Followers that were published once no parked event held them any more.")
+	m.refilled = counter("events_refilled_total", "Messages that were sent in the place of those that the stream has lost.")
 	m.followers = counter("followers_parked_total", "Events that were parked only because an earlier event of their aggregate is.")
 	m.Unmatched = counter("requests_unmatched_total", "Requested rows that were deleted or changed since, and requests that can't be read.")
 	m.Stream.Healed = counter("heals_total", "Times that events lost with a slot were published from the table.")
@@ -188,10 +189,10 @@ func (m *Metrics) countersOfTable(id []byte) *tableCounters {
 	return m.tables.of([]byte(of.Schema + "." + of.Table))
 }
 
-// CountStored counts an event that the stream has acknowledged. source is empty for an event from the slot.
-func (m *Metrics) CountStored(s window.Stored, source record.Source) {
+// CountStored counts an event that the stream has acknowledged. job is empty for an event from the slot.
+func (m *Metrics) CountStored(s window.Stored, job Job) {
 	c := m.types.of(s.Event.AggregateType)
-	m.countFromTable(source, c)
+	m.countFromTable(job, c)
 	if table := m.countersOfTable(s.Event.ID); table != nil {
 		table.published.Inc()
 	}
@@ -217,10 +218,10 @@ func (m *Metrics) Latencies() *dto.Histogram {
 }
 
 // CountAlreadyStored counts an event that was found in the stream and not sent again.
-func (m *Metrics) CountAlreadyStored(aggregateType []byte, source record.Source) {
+func (m *Metrics) CountAlreadyStored(aggregateType []byte, job Job) {
 	c := m.types.of(aggregateType)
 	c.alreadyStored.Inc()
-	m.countFromTable(source, c)
+	m.countFromTable(job, c)
 }
 
 // CountParked counts an event that can't be published.
@@ -238,18 +239,34 @@ func (m *Metrics) CountRecorded(events int) {
 	m.Totals.Recorded.Add(uint64(events))
 }
 
-// countFromTable counts a stored event under its source: backfill, retry, replay or sweep. An event from the slot has no
-// source, and isn't counted here.
-func (m *Metrics) countFromTable(source record.Source, c *typeCounters) {
-	switch source {
-	case record.Backfill:
+// Job names the work that publishes rows from the table.
+type Job string
+
+// Package pipeline describes these jobs.
+const (
+	Backfill Job = "backfill"
+	Sweep    Job = "sweep"
+	Retry    Job = "retry"
+	Release  Job = "release"
+	Replay   Job = "replay"
+	Refill   Job = "refill"
+)
+
+// countFromTable counts a stored event under its job. An event from the slot has no job, and isn't counted here.
+func (m *Metrics) countFromTable(job Job, c *typeCounters) {
+	switch job {
+	case Backfill:
 		m.backfilled.Inc()
-	case record.Retry:
-		c.retried.Inc()
-	case record.Replay:
-		m.replayed.Inc()
-	case record.Sweep:
+	case Sweep:
 		m.swept.Inc()
+	case Retry:
+		c.retried.Inc()
+	case Release:
+		m.released.Inc()
+	case Replay:
+		m.replayed.Inc()
+	case Refill:
+		m.refilled.Inc()
 	}
 }
 
