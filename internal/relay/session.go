@@ -132,7 +132,7 @@ func (s *session) connectPipeline(from startup.Point) {
 	}
 	s.pipeline = pipeline.New(pipeline.Config{
 		Journal: s.recorder, StreamJournal: s.recorder, Gate: s.gate,
-		Rows: recording.NewRows(s.gate, s.conns.Config.Backfill), CommittedRows: recording.NewCommittedRows(s.gate, db),
+		Rows:        recording.NewRows(s.gate, db, s.conns.Config.Backfill),
 		BacklogList: recording.NewBacklogList(s.recorder), Catalog: recording.NewCatalog(s.recorder), LostList: recording.NewLostList(s.recorder),
 		HoldList: recording.NewHoldList(s.recorder), Holds: from.Holds,
 		Tracer:  &tracing{tracer: s.config.Tracer, onDone: s.config.OnDone, message: config.Message},

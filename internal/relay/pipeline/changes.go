@@ -20,7 +20,7 @@ import (
 // The row itself can't show what was sent, since it may have been changed and changed back. Its xmin is no proof of an update
 // either: a row inserted under a savepoint also has an xmin other than its transaction's id.
 type changes struct {
-	rows    CommittedRows
+	rows    Rows
 	earlier window.InTransit
 	// stored holds the row versions that earlier sessions wrote to outbox_relay_changes.
 	stored rowread.Changes

@@ -32,8 +32,6 @@ type Config struct {
 	StreamJournal StreamJournal
 	Rows          Rows
 	Gate          CommitGate
-	// CommittedRows is used only with OUTBOX_FOLLOW=rows.
-	CommittedRows CommittedRows
 	BacklogList   BacklogList
 	LostList      LostList
 	HoldList      HoldList
@@ -122,15 +120,16 @@ func New(c Config) *Pipeline {
 		found:  foundEvents{found: c.Found, overtaken: c.Found.Overtaken(), unmatched: c.Unmatched, end: c.Earlier.End, columns: columns}}
 	p.found.lastIndex.Store(math.MaxUint64)
 	p.holds = newHolds(p, c)
+	p.pages = newPageReader(p)
 	p.lastStored.Store(c.Stream.Last)
 	p.hasRegularPublisher.Store(c.HasRegularPublisher)
 	p.others.Store(&c.Checkpoint.Others)
 	p.sender = c.NewSender(p)
 	var rows *rowReader
 	if columns.FollowsRows {
-		rows = &rowReader{publisher: p, rows: c.CommittedRows, report: c.Report, sent: &p.sent, readLimit: pageInserts,
+		rows = &rowReader{publisher: p, rows: c.Rows, report: c.Report, sent: &p.sent,
 			duplicateWindow: c.DuplicateWindow, recordedBefore: c.RecordedBefore,
-			changes: changes{rows: c.CommittedRows, earlier: c.Earlier, stored: c.Changes}}
+			changes: changes{rows: c.Rows, earlier: c.Earlier, stored: c.Changes}}
 	}
 	var lost *refill
 	if checkpoint.IsRefilling(c.Checkpoint) && !c.PostponesRefill {

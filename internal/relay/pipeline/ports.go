@@ -14,7 +14,6 @@ import (
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/event/rowversion"
 	"outbox-relay/internal/outbox"
-	"outbox-relay/internal/outbox/mapping"
 	"outbox-relay/internal/relay/rowread"
 	"outbox-relay/replication"
 	"outbox-relay/sink/message"
@@ -97,18 +96,14 @@ type CommitGate interface {
 	Await(ctx context.Context, xid uint32, commit pglogrepl.LSN) error
 }
 
-// Rows reads rows of the outbox. All ids in one call must belong to the same table. Read and Fill return only once the
-// synchronous standbys have the values that they have read.
-//
-// The methods States and Read can return errclass.ErrPostponed. That error means that the table is unreadable for now, and that
-// the caller should leave the rows to a later backfill.
+// Rows reads rows of the outbox. Read and Fill return only once the synchronous standbys have the values that they have read. Only the
+// reader's goroutine calls Read, WriteChanges and ExcludeIfReverted.
 type Rows interface {
-	// States returns the status, retry count and version of each row, by id. It omits ids that have no row.
-	States(ctx context.Context, ids []string, isReplay bool) (map[string]outbox.RowState, error)
-	// Read reads the rows with the given ids, up to a size limit. The result covers ids[:n], and omits deleted rows.
-	//
-	// Unless isReplay is set, it also omits rows that were published but couldn't be marked as such yet.
-	Read(ctx context.Context, ids []string, largestEvent int, isReplay bool) (rows map[string]*mapping.Row, n int, err error)
+	// Read returns a page for each table of the query. The first answers at least one id.
+	Read(context.Context, rowread.Query) ([]*rowread.Page, error)
+	// States returns the status, retry count and version of each row of one table, by id. It omits ids that have no row. The error
+	// errclass.ErrPostponed means that the table is unreadable for now, and that a later backfill publishes its rows.
+	States(ctx context.Context, ids []string, ifLocked rowread.LockPolicy) (map[string]outbox.RowState, error)
 	// Columns returns those of the given column names that exist in an event's table. The event's id identifies the table.
 	Columns(id string, names []string) []string
 	// Fill reads the given columns from the event's row into e.
@@ -121,14 +116,6 @@ type Rows interface {
 	SampleSubjects(context.Context, message.Config) ([]rowread.SubjectSample, error)
 	// FailsAlone reports whether an error affects only one of several tables, so that the relay can continue with the rest.
 	FailsAlone(error) bool
-}
-
-// CommittedRows reads the current content of rows, for OUTBOX_FOLLOW=rows. Only the reader's goroutine calls it.
-type CommittedRows interface {
-	// Read reads the wanted rows of each table in order, until their total size reaches the given number of bytes. It returns a page
-	// for each table, of which the first answers at least one id. Unless xid is 0, it first waits until that transaction is visible.
-	// It returns only once the synchronous standbys have the rows.
-	Read(ctx context.Context, wanted []rowread.Wanted, xid uint32, largestEvent, bytes int) ([]*rowread.Page, error)
 	// WriteChanges saves digests of updated rows before they are sent, so that crash recovery knows which content was sent. It
 	// also deletes the obsolete digests in the given span.
 	WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error

@@ -54,6 +54,7 @@ type publisher struct {
 	found foundEvents
 	// barrier is the last event that was not sent: nothing after it may be sent before it is recorded.
 	barrier barrier
+	pages   *pageReader
 	// holds keeps later events of an aggregate behind a parked one.
 	holds *holds
 	// postponed has the index of each aggregate's last event that was skipped while its row stayed pending. See notePostponed.

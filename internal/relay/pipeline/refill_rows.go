@@ -5,7 +5,7 @@ import (
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/event/rowversion"
 	"outbox-relay/internal/outbox/mapping"
-	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/relay/rowread"
 )
 
 // refillRows reads the rows of a refill ahead of their turn. The tables' events can alternate, so it keeps one page for each table.
@@ -59,19 +59,16 @@ func (r *refillRows) findFirstUnchanged(messages []record.Message) (*mapping.Row
 // readPage replaces a table's page with the rows of its first messages.
 func (r *refillRows) readPage(table string, messages []record.Message) error {
 	p := r.publisher
-	if r.bytes > pageRowBytes {
+	if r.bytes > rowread.PageBytes {
 		r.forget()
 	}
 	ids := listIDsOfTable(table, messages)
-	// Send buffered messages now, so that they don't wait for the query.
-	p.sender.Flush()
-	rows, answered, err := p.rows.Read(p.ctx, ids, p.sender.LargestEvent(), true)
-	// One of several tables may be unreadable, or may no longer be the relay's. That must not stop the others.
-	if postgres.IsInvalidValue(err) || p.rows.FailsAlone(err) {
-		answered = len(ids)
-	} else if err != nil {
+	pages, err := p.pages.readIDs(ids, refillKind)
+	if err != nil {
 		return err
 	}
+	rows := pages[0].Rows
+	answered := len(pages)
 	page := make(map[string]*mapping.Row, answered)
 	for _, id := range ids[:answered] {
 		page[id] = rows[id]

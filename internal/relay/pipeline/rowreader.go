@@ -17,7 +17,7 @@ import (
 // goroutine that reads the slot.
 type rowReader struct {
 	publisher *publisher
-	rows      CommittedRows
+	rows      Rows
 	report    telemetry.Reporter
 	sent      *sentRows
 	changes   changes
@@ -28,10 +28,7 @@ type rowReader struct {
 	// checkpoint's position before the rewind.
 	recordedBefore event.Position
 
-	// readLimit is the maximum number of inserts whose rows are read at once. It shrinks if the rows of several tables exceed
-	// pageRowBytes, since the rest is read in vain.
-	readLimit int
-	hasher    rowversion.Hasher
+	hasher rowversion.Hasher
 
 	// resentInserts has the ids of lost messages that were sent again as inserted, because their rows are gone. They are not logged yet.
 	resentInserts []string
@@ -43,9 +40,6 @@ type rowReader struct {
 func (in *insert) origin() origin {
 	return origin{position: in.event.Position, index: in.index, version: in.event.RowVersion, xid: in.event.XID}
 }
-
-// pageRowBytes limits the total size of the rows that are read from the table at once.
-const pageRowBytes = 16 << 20
 
 // noteFound remembers which version of a row an earlier session stored in the stream. The row will be marked as published only
 // if it still has that version.

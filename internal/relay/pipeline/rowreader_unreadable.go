@@ -13,26 +13,23 @@ import (
 	"outbox-relay/internal/relay/rowread"
 )
 
-// readPages reads the wanted rows, and returns a page for each table.
+// readPages returns the pages of the first inserts, as pageReader.read does.
 //
 // If an insert is being resent because the stream has lost its message, readPages waits until its table can be read. The row is
 // already marked as published, so no search for pending rows would find it later.
-func (rr *rowReader) readPages(groups tableGroups, xid uint32) ([]*rowread.Page, error) {
+func (rr *rowReader) readPages(inserts []insert) ([]*rowread.Page, error) {
 	p := rr.publisher
-	if len(groups.wanted) == 0 {
-		return nil, nil
-	}
-	if rr.isRepeat(&groups.first[0].event) {
+	if rr.isRepeat(&inserts[0].event) {
 		defer rr.report.Board.Clear(problem.RequestAwaitsLock, "")
 	}
 	for {
-		pages, err := rr.rows.Read(p.ctx, groups.wanted, xid, p.sender.LargestEvent(), pageRowBytes)
-		// Resent inserts come before all others, so only the first unreadable table needs the test.
-		table := slices.IndexFunc(pages, func(page *rowread.Page) bool { return page.Unreadable })
-		if table < 0 || !rr.isRepeat(&groups.first[table].event) {
+		pages, err := p.pages.read(len(inserts), func(i int) wantedRow { return rr.describeRow(&inserts[i]) }, rowread.LeaveToSweep)
+		// Resent inserts come before all others, so only the first unreadable one needs the test.
+		first := slices.IndexFunc(pages, func(page *rowread.Page) bool { return page != nil && page.Unreadable })
+		if first < 0 || !rr.isRepeat(&inserts[first].event) {
 			return pages, err
 		}
-		rr.report.Board.Raise(problem.RequestAwaitsLock, "", "id", groups.first[table].id)
+		rr.report.Board.Raise(problem.RequestAwaitsLock, "", "id", inserts[first].id)
 		if err := wait.For(p.ctx, time.Second); err != nil {
 			return nil, err
 		}

@@ -13,6 +13,7 @@ import (
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/relay/decoding"
 	"outbox-relay/internal/relay/errclass"
+	"outbox-relay/internal/relay/rowread"
 	"outbox-relay/internal/relay/telemetry"
 )
 
@@ -56,7 +57,7 @@ func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Reque
 	b := newBatch(findRequestedKind(r))
 	b.rows.Run = r.Run
 	b.rows.End = end
-	states, err := t.rows.States(p.ctx, r.IDs, b.kind.sends == allRows)
+	states, err := t.rows.States(p.ctx, r.IDs, p.pages.chooseLockPolicy(b.kind))
 	if errors.Is(err, errclass.ErrPostponed) {
 		return p.skipRequest(end, xid)
 	}
@@ -182,37 +183,25 @@ func (t *tableRows) publishPage(b *batch, place int) (int, error) {
 		}
 		decoding.CollectGarbageFor(parked)
 	}
-	// Send buffered messages now, so that they don't wait for the query.
-	t.publisher.sender.Flush()
-	if t.rowReader != nil && b.kind.sends != allRows {
-		return t.publishFollowedPage(b, place)
+	_, recorded := t.publisher.tracker.Progress()
+	pages, err := t.publisher.pages.readIDs(b.rows.IDs[place:], b.kind)
+	if err != nil {
+		return 0, err
 	}
-	rows, n, err := t.readRows(b.rows.IDs[place:])
-	if err == nil {
-		err = t.beginPage(b, rows)
-	}
-	for i := place; i < place+n && err == nil; i++ {
-		err = t.publishRow(b, i, rows[b.rows.IDs[i]])
-	}
-	return n, err
-}
-
-// readRows reads the rows with the given ids, up to a size limit. It also returns how many of the ids it got through. Rows that
-// must be skipped, such as deleted ones, are missing from the map.
-func (t *tableRows) readRows(ids []string) (map[string]*mapping.Row, int, error) {
-	isReplay := t.publisher.kind().sends == allRows
-	rows, n, err := t.rows.Read(t.publisher.ctx, ids, t.publisher.sender.LargestEvent(), isReplay)
-	switch {
-	case isReplay && t.rows.FailsAlone(err):
-		t.ignoreRequest(err, t.publisher.position)
+	page := pages[0]
+	if page.Unreadable && b.kind == replayKind {
+		t.ignoreRequest(page.Cause, t.publisher.position)
 		t.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: t.publisher.position})
-		return nil, len(ids), nil
-	case errors.Is(err, errclass.ErrPostponed):
-		// The table can't be read now, so its rows are left to a later backfill. All remaining ids belong to the same table, so
-		// skip them all.
-		return nil, len(ids), nil
 	}
-	return rows, n, err
+	err = t.beginPage(b, page.Rows)
+	for i := place; i < place+len(pages) && err == nil; i++ {
+		if t.rowReader != nil && b.kind.sends != allRows {
+			err = t.publishFollowedRow(b, i, page, recorded)
+		} else {
+			err = t.publishRow(b, i, page)
+		}
+	}
+	return len(pages), err
 }
 
 // trackRow registers the row b.rows.IDs[place] with the checkpoint.Tracker. If the row's message is already in the stream, trackRow
@@ -248,8 +237,9 @@ func (t *tableRows) markFound(index, sequence uint64, row *mapping.Row) {
 }
 
 // publishRow publishes the row b.rows.IDs[place]. It skips a deleted row. Except in a replay, it also skips a row that is no longer pending.
-func (t *tableRows) publishRow(b *batch, place int, row *mapping.Row) error {
+func (t *tableRows) publishRow(b *batch, place int, page *rowread.Page) error {
 	p := t.publisher
+	row := page.Rows[b.rows.IDs[place]]
 	// Call messagePosition even if the row won't be sent, because the call also advances the backfill's row counter.
 	position := t.messagePosition(b, place)
 	index, m, isStored, err := t.trackRow(b, place)
@@ -271,7 +261,7 @@ func (t *tableRows) publishRow(b *batch, place int, row *mapping.Row) error {
 		t.markFound(index, m.sequence, row)
 		return nil
 	}
-	if row == nil || b.kind.sends != allRows && !row.Pending() {
+	if row == nil || b.kind.sends != allRows && judgeRow(row, page, nil) != "" {
 		return p.skipEvent(index, p.position.Commit)
 	}
 	row.Event.Run = b.rows.Run

@@ -15,7 +15,7 @@ import (
 
 // readStates reads the states of rows of one table. If the table can't be read at present, the result is empty.
 func (t *tableRows) readStates(ids []string) (map[string]outbox.RowState, error) {
-	states, err := t.rows.States(t.publisher.ctx, ids, false)
+	states, err := t.rows.States(t.publisher.ctx, ids, rowread.LeaveToBackfill)
 	if errors.Is(err, errclass.ErrPostponed) {
 		return nil, nil
 	}
@@ -45,28 +45,6 @@ func (t *tableRows) addVersions(b *batch) error {
 		b.rows.Versions = append(b.rows.Versions, states[id].Version)
 	}
 	return err
-}
-
-// publishFollowedPage is publishPage for OUTBOX_FOLLOW=rows. It reads as many rows as fit into one query, starting at
-// b.rows.IDs[place], and publishes them. It returns how many ids it has handled.
-func (t *tableRows) publishFollowedPage(b *batch, place int) (int, error) {
-	p := t.publisher
-	_, recorded := p.tracker.Progress()
-	wanted := rowread.Wanted{IDs: b.rows.IDs[place:min(place+pageInserts, len(b.rows.IDs))]}
-	pages, err := t.rowReader.rows.Read(p.ctx, []rowread.Wanted{wanted}, 0, p.sender.LargestEvent(), pageRowBytes)
-	if err != nil {
-		return 0, err
-	}
-	page := pages[0]
-	if err := t.beginPage(b, page.Rows); err != nil {
-		return 0, err
-	}
-	for i := range page.Answered {
-		if err := t.publishFollowedRow(b, place+i, page, recorded); err != nil {
-			return 0, err
-		}
-	}
-	return page.Answered, nil
 }
 
 // publishFollowedRow publishes the row b.rows.IDs[place] if it is still pending and due, and the stream doesn't have it yet.

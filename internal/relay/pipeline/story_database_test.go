@@ -224,8 +224,8 @@ func awaitClosed(ctx context.Context, c <-chan struct{}) error {
 	}
 }
 
-func (d *database) States(ctx context.Context, ids []string, isReplay bool) (map[string]outbox.RowState, error) {
-	if isReplay && errors.Is(d.findError(ids[0]), errclass.ErrPostponed) {
+func (d *database) States(ctx context.Context, ids []string, ifLocked rowread.LockPolicy) (map[string]outbox.RowState, error) {
+	if ifLocked == rowread.WaitForLock && errors.Is(d.findError(ids[0]), errclass.ErrPostponed) {
 		<-ctx.Done()
 		return nil, context.Cause(ctx)
 	}
@@ -240,14 +240,6 @@ func (d *database) States(ctx context.Context, ids []string, isReplay bool) (map
 		}
 	}
 	return states, nil
-}
-
-func (d *database) Read(_ context.Context, ids []string, _ int, isReplay bool) (map[string]*mapping.Row, int, error) {
-	if err := cmp.Or(d.story.logCall("read %s%s", formatIDs(ids), textIf(isReplay, " for a replay")), d.findError(ids[0])); err != nil {
-		return nil, 0, err
-	}
-	rows, answered := d.readPage(ids)
-	return rows, answered, nil
 }
 
 // Columns says that the table has no column named "headers".
@@ -301,40 +293,40 @@ func (d *database) MarkDeferred(_ context.Context, table outbox.Table) error {
 	return d.story.logCall("ask for the deferred events of %s", table.Name)
 }
 
-// committedRows implements CommittedRows.
-type committedRows struct{ database *database }
-
-func (c committedRows) Read(ctx context.Context, wanted []rowread.Wanted, xid uint32, _, _ int) ([]*rowread.Page, error) {
-	d := c.database
-	if err := d.Await(ctx, xid, 0); err != nil {
+func (d *database) Read(ctx context.Context, query rowread.Query) ([]*rowread.Page, error) {
+	if err := d.Await(ctx, query.AwaitedXID, 0); err != nil {
 		return nil, err
 	}
 	var pages []*rowread.Page
 	var lists []string
-	for _, w := range wanted {
-		page := &rowread.Page{Unreadable: true, Answered: len(w.IDs)}
-		if d.findError(w.IDs[0]) == nil {
+	var failure error
+	for _, w := range query.Tables {
+		page := &rowread.Page{Unreadable: true, Cause: d.findError(w.IDs[0]), Answered: len(w.IDs)}
+		if page.Cause == nil {
 			page = &rowread.Page{Snapshot: d.takeSnapshot(), Now: time.Now()}
 			page.Rows, page.Answered = d.readPage(w.IDs)
+		}
+		if query.IfLocked == rowread.LeaveToBackfill && !errors.Is(page.Cause, errclass.ErrPostponed) {
+			failure = cmp.Or(failure, page.Cause)
 		}
 		pages = append(pages, page)
 		lists = append(lists, formatIDs(w.IDs))
 	}
-	d.story.out.add("read %s", strings.Join(lists, " and "))
-	return pages, nil
+	d.story.out.add("read %s%s", strings.Join(lists, " and "), textIf(query.IfLocked == rowread.WaitForLock, ", waiting for any lock"))
+	return pages, failure
 }
 
-func (c committedRows) WriteChanges(_ context.Context, changes rowread.Changes, recorded rowread.Span) error {
+func (d *database) WriteChanges(_ context.Context, changes rowread.Changes, recorded rowread.Span) error {
 	var saved []string
 	for _, position := range slices.SortedFunc(maps.Keys(changes), event.Position.Compare) {
-		saved = append(saved, c.database.nameDigest(changes[position])+" for "+formatPosition(position))
+		saved = append(saved, d.nameDigest(changes[position])+" for "+formatPosition(position))
 	}
 	forgotten := "; forget those after " + formatPosition(recorded.After) + " up to " + formatPosition(recorded.Last)
-	return c.database.story.logCall("save version %s%s", strings.Join(saved, ", "), textIf(recorded != rowread.Span{}, forgotten))
+	return d.story.logCall("save version %s%s", strings.Join(saved, ", "), textIf(recorded != rowread.Span{}, forgotten))
 }
 
-func (c committedRows) ExcludeIfReverted(_ context.Context, id string, _ rowversion.Version) (bool, error) {
-	return c.database.rows[id].isReverted, c.database.story.logCall("check whether a trigger has reverted %s", id)
+func (d *database) ExcludeIfReverted(_ context.Context, id string, _ rowversion.Version) (bool, error) {
+	return d.rows[id].isReverted, d.story.logCall("check whether a trigger has reverted %s", id)
 }
 
 // backlog implements Backlog. It yields two ids at a time.

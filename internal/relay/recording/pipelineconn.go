@@ -13,7 +13,7 @@ import (
 )
 
 // pipelineConn is the SQL connection for the queries that each event waits for. On the recorder's connection, they would queue
-// behind the checkpoint's writes. CommitGate and CommittedRows share it, and one goroutine uses it at a time.
+// behind the checkpoint's writes. CommitGate and Rows share it, and one goroutine uses it at a time.
 type pipelineConn struct {
 	conns  *endpoints.Conns
 	tables outbox.Table

@@ -27,8 +27,10 @@ type Page struct {
 	// Commits has the same snapshot, for the gate.
 	Commits outbox.CommitView
 	Now     time.Time // by Postgres's clock
-	// Unreadable says that this one of several tables can't be read at present. Only Answered is set then.
+	// Unreadable says that this one of several tables can't be read at present. Only Answered is set then, and with WaitForLock
+	// also Cause.
 	Unreadable bool
+	Cause      error
 
 	waiting map[string]rowversion.Version // the rows' leftovers, by id
 	bytes   int                           // the size of the rows
@@ -50,17 +52,43 @@ func (p *Page) HasOutcome(row *mapping.Row) bool {
 	return waits && (version == rowversion.Version{} || version.Proves(row.Event.RowVersion))
 }
 
+// Query asks for a page of each table. The rows are read in order, until they have PageBytes.
+type Query struct {
+	Tables []Wanted
+	// AwaitedXID is a transaction that the first page must show, or 0. It needs LeaveToSweep.
+	AwaitedXID uint32
+	// LargestEvent is the size in bytes above which a row is returned without its large values.
+	LargestEvent int
+	IfLocked     LockPolicy
+}
+
+// PageBytes limits the total size of the rows that one Query returns.
+const PageBytes = 16 << 20
+
+// LockPolicy says what happens if one of several tables is locked. A relay with only one table always waits for it.
+type LockPolicy int
+
+const (
+	// LeaveToSweep waits for a few seconds, and then returns an unreadable page. It is for OUTBOX_FOLLOW=rows.
+	LeaveToSweep LockPolicy = iota
+	// LeaveToBackfill does the same, and records that the table needs a backfill. With OUTBOX_BACKFILL=false, it waits without a limit.
+	LeaveToBackfill
+	// WaitForLock waits without a limit. It is for rows that were published before, which nothing would find later. These rows
+	// also get their FormerID.
+	WaitForLock
+)
+
 // Wanted are rows of one table.
 type Wanted struct {
 	IDs     []string    // as the relay knows them
 	Created pgtime.Span // their creation times, if these are known and tell their partitions
-	XIDs    []uint32    // the transaction that has inserted each; nil: all are visible
+	XIDs    []uint32    // the transaction that has inserted each, or 0 if that is visible
 }
 
 // countVisible returns how many of the rows, from the front, are of transactions that the snapshot sees.
 func (w Wanted) countVisible(snapshot *outbox.Snapshot) int {
 	for i, xid := range w.XIDs {
-		if !snapshot.Visible(xid) {
+		if xid != 0 && !snapshot.Visible(xid) {
 			return i
 		}
 	}
@@ -98,7 +126,10 @@ func NewReader(table outbox.Table, plans *postgres.PlanExpiry) *Reader {
 		leftovers: `select id, coalesce(version, '') from ` + waiting + ` and id = any ($2::text[])`}
 	if !table.ByTime {
 		r.rows = selectRows(table, m)
-		m.Failures = ""
+		// With OUTBOX_FOLLOW=inserts, a recorded failure counts even if the marker could show it.
+		if table.Columns.FollowsRows {
+			m.Failures = ""
+		}
 		r.plainRows = selectRows(table, m)
 	}
 	return r

@@ -53,7 +53,7 @@ var undoneFixes = []guardedFault{
 		guard{"internal/test/drills", "TestKeptRowsOfAMoveAreRepaired"},
 	},
 	{
-		fault{"recording: a short lock makes the relay skip a table", "internal/relay/recording/committed_several.go",
+		fault{"recording: a short lock makes the relay skip a table", "internal/relay/recording/rows_followed_several.go",
 			"lockAllowance = 3 * time.Second", "lockAllowance = 0 * time.Second"},
 		endToEnd("TestShortLockOfOneTableIsWaitedOut"),
 	},
@@ -123,8 +123,8 @@ var undoneFixes = []guardedFault{
 		endToEnd("TestForgottenMessageOfUnusableTable"),
 	},
 	{
-		fault{"recording: a stored event is sent again while its row waits for its mark", recording + "rows.go",
-			"delete(rows, id)", "_ = id"},
+		fault{"recording: a stored event is sent again while its row waits for its mark", pipeline + "rowreader_verdicts.go",
+			`"published", page.HasOutcome(row):`, `"published":`},
 		endToEnd("TestStoredEventOfALockedRowIsNotRetried"),
 	},
 	{

@@ -28,41 +28,41 @@ const (
 )
 
 // readSeveralTables answers the requests. The page of a table that can't be read gets the flag Unreadable.
-func (c *CommittedRows) readSeveralTables(ctx context.Context, requests []*rowread.Request, bytes int) error {
-	requests = c.dropStillUnreadable(ctx, requests)
-	c.readDespiteShortLocks(ctx, requests, bytes)
+func (t *Rows) readSeveralTables(ctx context.Context, requests []*rowread.Request) error {
+	requests = t.dropStillUnreadable(ctx, requests)
+	t.readDespiteShortLocks(ctx, requests)
 	// explained is the last error that was examined. Tables that are locked together have the same one.
 	var explained error
 	for _, q := range requests {
-		table := c.tableOf(q.Wanted)
+		table := t.tableOf(q.Wanted)
 		if q.Err == nil {
-			delete(c.skippedAt, table.Layout.OID)
+			delete(t.skippedAt, table.Layout.OID)
 			continue
 		}
 		if !errors.Is(q.Err, explained) {
-			if fatal := c.explainFailure(ctx, q.Err); fatal != nil {
+			if fatal := t.explainFailure(ctx, q.Err); fatal != nil {
 				return fatal
 			}
 			explained = q.Err
-			c.skipTablesLockedWith(ctx, table)
+			t.skipTablesLockedWith(ctx, table)
 		}
 		markUnreadable(q)
-		c.skippedAt[table.Layout.OID] = time.Now()
-		c.recorder.report.Board.Raise(problem.RowsUnreadable, table.String(), "table", table.String(), "error", errclass.Summarize(q.Err))
+		t.skippedAt[table.Layout.OID] = time.Now()
+		t.recorder.report.Board.Raise(problem.RowsUnreadable, table.String(), "table", table.String(), "error", errclass.Summarize(q.Err))
 	}
 	return nil
 }
 
 // skipTablesLockedWith also gives up on the other tables that the same transaction has locked. They stay locked for just as long,
 // so an attempt on each would only hold up the rest.
-func (c *CommittedRows) skipTablesLockedWith(ctx context.Context, skipped outbox.Table) {
-	if c.conn.sql == nil {
+func (t *Rows) skipTablesLockedWith(ctx context.Context, skipped outbox.Table) {
+	if t.conn.sql == nil {
 		return
 	}
-	locked := rowread.ListLockedWith(ctx, c.conn.sql, skipped)
-	for _, table := range c.tables.All() {
+	locked := rowread.ListLockedWith(ctx, t.conn.sql, skipped)
+	for _, table := range t.tables.All() {
 		if slices.Contains(locked, table.Layout.OID) {
-			c.skippedAt[table.Layout.OID] = time.Now()
+			t.skippedAt[table.Layout.OID] = time.Now()
 		}
 	}
 }
@@ -73,21 +73,21 @@ func markUnreadable(q *rowread.Request) {
 
 // dropStillUnreadable probes the tables that were skipped lately, and returns the requests that are worth a read.
 // Postgres logs each read that fails, so a table that stays unreadable gets only one per unavailablePause.
-func (c *CommittedRows) dropStillUnreadable(ctx context.Context, requests []*rowread.Request) []*rowread.Request {
-	if len(c.skippedAt) == 0 || c.conn.sql == nil {
+func (t *Rows) dropStillUnreadable(ctx context.Context, requests []*rowread.Request) []*rowread.Request {
+	if len(t.skippedAt) == 0 || t.conn.sql == nil {
 		return requests
 	}
-	skipped := c.selectTables(requests, func(q *rowread.Request) bool {
-		return time.Since(c.skippedAt[c.tableOf(q.Wanted).Layout.OID]) < unavailablePause
+	skipped := t.selectTables(requests, func(q *rowread.Request) bool {
+		return time.Since(t.skippedAt[t.tableOf(q.Wanted).Layout.OID]) < unavailablePause
 	})
 	if len(skipped) == 0 {
 		return requests
 	}
-	rowread.AwaitLocksOfEndedTransactions(ctx, c.conn.sql)
-	unreadable := rowread.ListUnreadable(ctx, c.conn.sql, skipped)
+	rowread.AwaitLocksOfEndedTransactions(ctx, t.conn.sql)
+	unreadable := rowread.ListUnreadable(ctx, t.conn.sql, skipped)
 	var others []*rowread.Request
 	for _, q := range requests {
-		if slices.Contains(unreadable, c.tableOf(q.Wanted).Layout.OID) {
+		if slices.Contains(unreadable, t.tableOf(q.Wanted).Layout.OID) {
 			markUnreadable(q)
 		} else {
 			others = append(others, q)
@@ -97,28 +97,28 @@ func (c *CommittedRows) dropStillUnreadable(ctx context.Context, requests []*row
 }
 
 // readDespiteShortLocks retries the requests whose lock is released in time. Those that are still blocked keep their lock error.
-func (c *CommittedRows) readDespiteShortLocks(ctx context.Context, requests []*rowread.Request, bytes int) {
+func (t *Rows) readDespiteShortLocks(ctx context.Context, requests []*rowread.Request) {
 	// timedOut has the requests whose own read has met a lock.
 	var timedOut []*rowread.Request
 	for len(requests) > 0 {
 		began := time.Now()
-		c.readPages(ctx, requests, bytes)
+		t.readPages(ctx, requests)
 		i := slices.IndexFunc(requests, func(q *rowread.Request) bool { return postgres.IsLockConflict(q.Err) })
-		if i < 0 || ctx.Err() != nil || c.conn.sql == nil {
+		if i < 0 || ctx.Err() != nil || t.conn.sql == nil {
 			return
 		}
 		failed := requests[i]
-		locked := c.awaitUnlocked(ctx, c.selectTables(requests, needsRetry), began)
+		locked := t.awaitUnlocked(ctx, t.selectTables(requests, needsRetry), began)
 		// A read can keep failing for a lock that the probe doesn't see. So give up if it times out again after the allowance.
-		if !c.recorder.mayKeepWaiting(began) && slices.Contains(timedOut, failed) {
-			locked = append(locked, c.tableOf(failed.Wanted).Layout.OID)
+		if !t.recorder.mayKeepWaiting(began) && slices.Contains(timedOut, failed) {
+			locked = append(locked, t.tableOf(failed.Wanted).Layout.OID)
 		}
 		timedOut = append(timedOut, failed)
 		var next []*rowread.Request
 		for _, q := range requests {
 			switch {
 			case !needsRetry(q):
-			case slices.Contains(locked, c.tableOf(q.Wanted).Layout.OID):
+			case slices.Contains(locked, t.tableOf(q.Wanted).Layout.OID):
 				q.Err = failed.Err
 			default:
 				next = append(next, q)
@@ -135,14 +135,14 @@ func needsRetry(q *rowread.Request) bool {
 // awaitUnlocked waits for the locked ones among the tables, within the allowance. It returns the OIDs of those that are still locked.
 //
 // One table has already waited since "began". Any other tables share at least one more lock_timeout.
-func (c *CommittedRows) awaitUnlocked(ctx context.Context, tables []outbox.Table, began time.Time) []uint32 {
+func (t *Rows) awaitUnlocked(ctx context.Context, tables []outbox.Table, began time.Time) []uint32 {
 	earliestEnd := time.Now()
 	if len(tables) > 1 {
 		earliestEnd = earliestEnd.Add(lockAttemptTime)
 	}
 	for {
-		isLastProbe := !c.recorder.mayKeepWaiting(began) && !time.Now().Before(earliestEnd)
-		locked := rowread.ListReadLocked(ctx, c.conn.sql, tables)
+		isLastProbe := !t.recorder.mayKeepWaiting(began) && !time.Now().Before(earliestEnd)
+		locked := rowread.ListReadLocked(ctx, t.conn.sql, tables)
 		if len(locked) == 0 || isLastProbe || wait.For(ctx, lockProbePause) != nil {
 			return locked
 		}
@@ -157,10 +157,10 @@ func (r *Recorder) mayKeepWaiting(began time.Time) bool {
 	return r.lockWaits.Left(lockAllowance, now) > 0
 }
 
-func (c *CommittedRows) selectTables(requests []*rowread.Request, isWanted func(*rowread.Request) bool) (tables []outbox.Table) {
+func (t *Rows) selectTables(requests []*rowread.Request, isWanted func(*rowread.Request) bool) (tables []outbox.Table) {
 	for _, q := range requests {
 		if isWanted(q) {
-			tables = append(tables, c.tableOf(q.Wanted))
+			tables = append(tables, t.tableOf(q.Wanted))
 		}
 	}
 	return tables
