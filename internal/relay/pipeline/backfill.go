@@ -56,8 +56,15 @@ func (t *tableRows) publishBacklog() error {
 	}
 	progress := newBackfillProgress(t.report, t.terminal, total)
 	defer progress.shown.End()
-	for more := true; more; {
-		if more, err = t.backfillPart(progress); err != nil {
+	for {
+		part, err := t.list.Next(ctx)
+		if err != nil {
+			return err
+		}
+		if len(part.IDs) == 0 {
+			break
+		}
+		if err := t.publishPart(part, progress); err != nil {
 			return err
 		}
 	}
@@ -68,23 +75,15 @@ func (t *tableRows) publishBacklog() error {
 	return err
 }
 
-// backfillPart publishes the next batch from the backfill's list of row ids. It returns false if no batch was left.
-func (t *tableRows) backfillPart(progress *backfillProgress) (more bool, err error) {
-	part, err := t.list.Next(t.publisher.ctx)
-	if err != nil || len(part.IDs) == 0 {
-		return false, err
-	}
-	b := newBatch(backfillKind)
+func (t *tableRows) publishPart(part checkpoint.BacklogPart, progress *backfillProgress) error {
+	b := newBatch(backfillKind, "")
+	b.progress = progress
 	b.rows.End = t.publisher.position
 	b.rows.Part = part.Number
-	b.rows.IDs = part.IDs
-	if err := t.addVersions(b); err != nil {
-		return false, err
+	if err := t.addRows(b, part.IDs); err != nil {
+		return err
 	}
-	if err := t.journal.BeginBatch(t.publisher.ctx, b.rows); err != nil {
-		return false, err
-	}
-	return true, t.publishBatch(b, progress)
+	return t.beginBatch(b)
 }
 
 // listBacklog stores the ids of the rows that the backfill must publish, and then closes the snapshot in which it found them.

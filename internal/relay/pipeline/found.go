@@ -44,12 +44,19 @@ func (f *foundEvents) allPassed() bool { return atomic.LoadInt64(&f.passed) >= i
 // foundMessage is the message that an earlier session has sent for an event.
 type foundMessage struct {
 	sequence uint64
-	version  rowversion.Digest
+	// version has only a digest.
+	version rowversion.Version
 }
 
 // hasVersion reports whether the relay has a digest of the row content that the message carried. That requires
 // OUTBOX_FOLLOW=rows, and a message that was still in the stream at startup.
-func (m foundMessage) hasVersion() bool { return m.version != rowversion.Digest{} }
+func (m foundMessage) hasVersion() bool { return m.version != rowversion.Version{} }
+
+// isNextStored reports whether the start has matched the next event with a message.
+func (f *foundEvents) isNextStored() bool {
+	_, isStored := f.found.Stored[int(f.passed)]
+	return isStored && !f.allPassed()
+}
 
 // takeNext reports whether the stream already contains an event, and returns the message if so. Call it once for each event, in order.
 //
@@ -64,10 +71,10 @@ func (f *foundEvents) takeNext(index uint64, commit pglogrepl.LSN, id []byte, e 
 		if !found || e != nil && !unmatched.Agrees(decoding.EvidenceOf(e, f.columns, "")) {
 			return m, false
 		}
-		return foundMessage{unmatched.Sequence, unmatched.Version}, true
+		return foundMessage{unmatched.Sequence, rowversion.Version{Digest: unmatched.Version}}, true
 	}
 	m.sequence, stored = f.found.Stored[int(f.passed)]
-	m.version = f.found.Versions[int(f.passed)]
+	m.version.Digest = f.found.Versions[int(f.passed)]
 	if atomic.AddInt64(&f.passed, 1) == int64(f.found.Proved) {
 		f.lastIndex.Store(index)
 	}

@@ -101,15 +101,16 @@ func (t *tableRows) publishFollowers(aggregates []event.Aggregate, at event.Posi
 	if err != nil {
 		return err
 	}
-	b := newBatch(releaseKind)
+	var ids []string
 	for _, aggregate := range aggregates {
-		b.rows.IDs = append(b.rows.IDs, listFirstFollowers(holds[aggregate])...)
+		ids = append(ids, listFirstFollowers(holds[aggregate])...)
 	}
-	if len(b.rows.IDs) == 0 {
+	if len(ids) == 0 {
 		return nil
 	}
-	b.rows.End = event.Position{Commit: at.Commit, Ordinal: uint64(len(b.rows.IDs))}
-	if err := t.addVersions(b); err != nil {
+	b := newBatch(releaseKind, "")
+	b.rows.End = event.Position{Commit: at.Commit, Ordinal: uint64(len(ids))}
+	if err := t.addRows(b, ids); err != nil {
 		return err
 	}
 	t.report.Releases.Mention("publishing followers: the event that held them is no longer parked")

@@ -24,6 +24,7 @@ type statuses int
 
 const (
 	pendingRows statuses = iota
+	// pendingRowsAndFollowers includes the parked rows, since the job lists only followers.
 	pendingRowsAndFollowers
 	// allRows includes the published ones. No backfill or sweep would find those later, so the job waits for a locked table.
 	allRows
@@ -60,17 +61,21 @@ var (
 // slotKind applies while no job runs, and so the events come from the slot.
 var slotKind = &rowKind{sends: pendingRows, obeysHolds: true, onRejection: parkOrHalt}
 
-// storedKinds maps the source of a saved batch to its job. A release is saved like a retry: see tableRows.findStoredKind.
+// storedKinds maps the source of a saved batch to its job. A release is saved like a retry: see tableRows.resumeBatch.
 var storedKinds = map[record.Source]*rowKind{record.Backfill: backfillKind, record.Sweep: sweepKind, record.Retry: retryKind, record.Replay: replayKind}
 
 // batch has rows that one job publishes in order, while no other event is in flight.
 type batch struct {
 	rows record.TableBatch
 	kind *rowKind
+	// refill chooses the messages of a refill. It is nil for the other jobs.
+	refill *refill
+	// progress is nil except in a backfill.
+	progress *backfillProgress
 }
 
-func newBatch(kind *rowKind) *batch {
-	return &batch{rows: record.TableBatch{Source: kind.storedAs}, kind: kind}
+func newBatch(kind *rowKind, run string) *batch {
+	return &batch{rows: record.TableBatch{Source: kind.storedAs, Run: run}, kind: kind}
 }
 
 // kind returns the job whose events are in flight. Safe for concurrent use.

@@ -7,23 +7,6 @@ import (
 	"outbox-relay/internal/relay/rowread"
 )
 
-// pageReader reads rows from any tables, for the jobs and for OUTBOX_FOLLOW=rows. Only the reader's goroutine uses it.
-type pageReader struct {
-	publisher *publisher
-	// limit is the number of rows to ask for at once, up to maxLimit. It shrinks if the rows of several tables exceed
-	// rowread.PageBytes, since the rest is read in vain.
-	limit, maxLimit int
-}
-
-func newPageReader(p *publisher) *pageReader {
-	limit := backfillRows
-	// The application may change these rows, so they shouldn't wait long after they were read.
-	if p.followsRows {
-		limit = pageInserts
-	}
-	return &pageReader{publisher: p, limit: limit, maxLimit: limit}
-}
-
 // wantedRow names a row to read. Its id is empty for an event without a row.
 type wantedRow struct {
 	id string
@@ -33,39 +16,42 @@ type wantedRow struct {
 	created time.Time
 }
 
-// read reads up to count rows, which describe returns by their index. It returns the page that answers each row, or nil for an
-// empty id.
+// readPages reads up to count rows of any tables, which describe returns by their index. It returns the page that answers each row, or
+// nil for an empty id. Only the reader's goroutine calls it.
 //
 // The result ends at a size limit, or before an insert that isn't visible yet, but it always includes the first row. Waiting for
 // later transactions would delay rows that can be sent already.
-func (r *pageReader) read(count int, describe func(int) wantedRow, ifLocked rowread.LockPolicy) ([]*rowread.Page, error) {
-	p := r.publisher
-	tables, places := groupByTable(min(count, r.limit), describe)
+func (p *publisher) readPages(count int, describe func(int) wantedRow, kind *rowKind) ([]*rowread.Page, error) {
+	tables, places := groupByTable(min(count, p.readLimit), describe)
+	answers := make([]*rowread.Page, len(places))
 	if len(tables) == 0 {
-		return make([]*rowread.Page, len(places)), nil
+		return answers, nil
+	}
+	query := rowread.Query{Tables: tables, AwaitedXID: describe(0).xid, LargestEvent: p.sender.LargestEvent(), IfLocked: rowread.LeaveToBackfill}
+	if kind.sends == allRows {
+		query.IfLocked = rowread.WaitForLock
+	} else if p.followsRows {
+		query.IfLocked = rowread.LeaveToSweep
 	}
 	// Send buffered messages now, so that they don't wait for the query.
 	p.sender.Flush()
-	pages, err := p.rows.Read(p.ctx, rowread.Query{Tables: tables, AwaitedXID: describe(0).xid, LargestEvent: p.sender.LargestEvent(), IfLocked: ifLocked})
+	pages, err := p.rows.Read(p.ctx, query)
 	if err != nil {
 		return nil, err
 	}
-	answers := make([]*rowread.Page, 0, len(places))
-	for _, place := range places {
+	for i, place := range places {
 		if place.table < 0 {
-			answers = append(answers, nil)
 			continue
 		}
-		page := pages[place.table]
-		xid := tables[place.table].XIDs[place.row]
-		if place.row >= page.Answered || xid != 0 && !page.Unreadable && !page.Snapshot.Visible(xid) {
+		answers[i] = pages[place.table]
+		if !answers[i].Answers(tables[place.table], place.row) {
+			answers = answers[:i]
 			break
 		}
-		answers = append(answers, page)
 	}
-	r.limit = min(2*r.limit, r.maxLimit)
+	p.readLimit = min(2*p.readLimit, backfillRows)
 	if len(pages) > 1 && rowread.CountBytes(pages) >= rowread.PageBytes {
-		r.limit = len(answers)
+		p.readLimit = len(answers)
 	}
 	return answers, nil
 }
@@ -94,19 +80,4 @@ func groupByTable(count int, describe func(int) wantedRow) (tables []rowread.Wan
 		wanted.Created.Add(row.created)
 	}
 	return tables, places
-}
-
-// readIDs is read for rows that are visible already.
-func (r *pageReader) readIDs(ids []string, kind *rowKind) ([]*rowread.Page, error) {
-	return r.read(len(ids), func(i int) wantedRow { return wantedRow{id: ids[i]} }, r.chooseLockPolicy(kind))
-}
-
-func (r *pageReader) chooseLockPolicy(kind *rowKind) rowread.LockPolicy {
-	switch {
-	case kind.sends == allRows:
-		return rowread.WaitForLock
-	case r.publisher.followsRows:
-		return rowread.LeaveToSweep
-	}
-	return rowread.LeaveToBackfill
 }

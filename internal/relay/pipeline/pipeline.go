@@ -114,13 +114,12 @@ type Pipeline struct {
 func New(c Config) *Pipeline {
 	columns := c.Tables.Columns
 	p := &publisher{tracker: c.Tracker, journal: c.Journal, streamJournal: c.StreamJournal, rows: c.Rows, gate: c.Gate, report: c.Report, trace: c.Tracer,
-		stream: c.Stream.Name, isWorkQueue: c.Stream.RemovesConsumed, message: c.Message, postponed: map[aggregate]uint64{},
+		stream: c.Stream.Name, isWorkQueue: c.Stream.RemovesConsumed, message: c.Message, postponed: map[aggregate]uint64{}, readLimit: backfillRows,
 		halt: c.Halt, onlyRecords: c.OnlyRecords, position: c.Checkpoint.Position, followsRows: columns.FollowsRows, takesOver: c.TakesOver,
 		byTime: slices.ContainsFunc(c.Tables.All(), func(t outbox.Table) bool { return t.ByTime }),
 		found:  foundEvents{found: c.Found, overtaken: c.Found.Overtaken(), unmatched: c.Unmatched, end: c.Earlier.End, columns: columns}}
 	p.found.lastIndex.Store(math.MaxUint64)
 	p.holds = newHolds(p, c)
-	p.pages = newPageReader(p)
 	p.lastStored.Store(c.Stream.Last)
 	p.hasRegularPublisher.Store(c.HasRegularPublisher)
 	p.others.Store(&c.Checkpoint.Others)
@@ -133,7 +132,7 @@ func New(c Config) *Pipeline {
 	}
 	var lost *refill
 	if checkpoint.IsRefilling(c.Checkpoint) && !c.PostponesRefill {
-		lost = &refill{publisher: p, list: c.LostList, rows: refillRows{publisher: p}, replacements: c.Replacements}
+		lost = &refill{publisher: p, list: c.LostList, replacements: c.Replacements}
 	}
 	backfill := c.Checkpoint.Phase == record.Backfilling
 	hasFirstWork := backfill || lost != nil || len(c.Batch.Left()) > 0 || c.Interim || c.OnlyRecords
@@ -144,7 +143,7 @@ func New(c Config) *Pipeline {
 		streaming: func() { c.OnStreaming(p.position) }, ignored: ignoredTables{}, done: c.Checkpoint.Position, batch: c.Batch,
 		secrets: secrets{tables: c.Signers, proofs: map[uint32]event.Proof{}},
 		first:   firstWork{due: hasFirstWork, backfill: backfill, interim: c.Interim, backfillAfter: c.BackfillAfter},
-		fromTable: &tableRows{publisher: p, rowReader: rows, journal: c.Journal, rows: c.Rows, list: c.BacklogList, report: c.Report, terminal: c.Terminal,
+		fromTable: &tableRows{publisher: p, rowReader: rows, journal: c.Journal, list: c.BacklogList, report: c.Report, terminal: c.Terminal,
 			backlog: c.Backlog, number: uint64(c.Checkpoint.Backfilled)},
 	}}
 }

@@ -156,10 +156,9 @@ type BacklogList interface {
 type LostList interface {
 	// ListLost returns the page of messages that is sent next. It is empty if no message is left.
 	ListLost(context.Context) ([]record.LostMessage, error)
-	// ListAllLost returns a page of the list, after the given number of messages. It includes those of earlier power cuts.
-	ListAllLost(ctx context.Context, offset int) ([]record.Message, error)
-	// ListStored returns a page of the recent messages that the stream has, the newest first.
-	ListStored(context.Context) ([]record.Message, error)
+	// ListNeighbours returns a page of the messages whose rows may fill a sequence, after the given number of them. The stream's last
+	// messages come first, the newest in front, and then the lost ones of all power cuts.
+	ListNeighbours(ctx context.Context, offset int) ([]record.Message, error)
 	// NoteGivenUp records for the operator that a lost event can't be sent again. Call it before the event gets its outcome.
 	NoteGivenUp(ctx context.Context, name string) error
 	// EndRefill records that the list is empty.

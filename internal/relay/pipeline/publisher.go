@@ -54,7 +54,9 @@ type publisher struct {
 	found foundEvents
 	// barrier is the last event that was not sent: nothing after it may be sent before it is recorded.
 	barrier barrier
-	pages   *pageReader
+	// readLimit is the number of rows that readPages asks for at once. It shrinks if the rows of several tables exceed
+	// rowread.PageBytes, since the rest is read in vain.
+	readLimit int
 	// holds keeps later events of an aggregate behind a parked one.
 	holds *holds
 	// postponed has the index of each aggregate's last event that was skipped while its row stayed pending. See notePostponed.

@@ -223,7 +223,7 @@ func (r *reader) publishFirstWork() error {
 		return fmt.Errorf("list the backlog: %w", err)
 	}
 	if r.refill != nil {
-		if err := r.refill.run(); err != nil {
+		if err := r.refill.run(r.fromTable); err != nil {
 			return fmt.Errorf("send lost events again: %w", err)
 		}
 	}

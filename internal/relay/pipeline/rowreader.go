@@ -33,7 +33,7 @@ type rowReader struct {
 	// resentInserts has the ids of lost messages that were sent again as inserted, because their rows are gone. They are not logged yet.
 	resentInserts []string
 
-	// hasNamedPause ensures that reportNotSent writes its log line only once per session.
+	// hasNamedPause ensures that noteNotSent writes its log line only once per session.
 	hasNamedPause bool
 }
 
@@ -43,10 +43,10 @@ func (in *insert) origin() origin {
 
 // noteFound remembers which version of a row an earlier session stored in the stream. The row will be marked as published only
 // if it still has that version.
-func (rr *rowReader) noteFound(index uint64, id string, version rowversion.Digest) {
+func (rr *rowReader) noteFound(index uint64, id string, version rowversion.Version) {
 	_, recorded := rr.publisher.tracker.Progress()
-	rr.publisher.tracker.SetVersion(index, rowversion.Version{Digest: version})
-	rr.sent.add(id, sentRow{index: index, digest: version}, recorded)
+	rr.publisher.tracker.SetVersion(index, version)
+	rr.sent.add(id, sentRow{index: index, digest: version.Digest}, recorded)
 }
 
 // publishRows reads the rows of the first inserts with one query, and sends, skips or parks each in order. It returns how many
@@ -97,11 +97,8 @@ func (rr *rowReader) publishInsert(r reading, later []reading, recorded uint64) 
 	case err != nil:
 		return err
 	case reason != "":
-		rr.reportNotSent(was, r.insert.id, reason)
-		switch reason {
-		case telemetry.Scheduled, telemetry.Reused:
-			p.notePostponed(was.index, &row.Event)
-		case telemetry.Unreadable:
+		rr.noteNotSent(was, r.insert.id, row, reason)
+		if reason == telemetry.Unreadable {
 			p.journal.NoteUnread(r.insert.id)
 			p.notePostponed(was.index, e)
 		}
@@ -159,7 +156,7 @@ func (rr *rowReader) noteGoneMessage(was origin, id string, page *rowread.Page) 
 	}
 	row := page.Rows[id]
 	if row != nil && rr.changes.isAsSent(was, row) {
-		rr.noteFound(was.index, id, row.Event.RowVersion.Digest)
+		rr.noteFound(was.index, id, rowversion.Version{Digest: row.Event.RowVersion.Digest})
 		return
 	}
 	rr.publisher.tracker.SetVersion(was.index, rowversion.DontMark)
@@ -174,14 +171,7 @@ func (rr *rowReader) noteSending(was origin, row *mapping.Row, page *rowread.Pag
 	p := rr.publisher
 	e := &row.Event
 	index := was.index
-	// A row with status "published" gets here only if NATS has lost its message. Resend it, but don't mark it as published
-	// again. Meanwhile the application might set the row to pending to have it sent once more, and our update would overwrite
-	// that request.
-	if string(e.Status) == "published" {
-		p.tracker.SetVersion(index, rowversion.DontMark)
-	} else {
-		p.tracker.SetVersion(index, e.RowVersion)
-	}
+	p.setVersionOf(index, row)
 	rr.sent.add(string(e.ID), sentRow{index: index, digest: e.RowVersion.Digest, readAt: page.Now, read: page.Snapshot}, recorded)
 	if rr.changes.isDoubtful(was, row) {
 		p.doubts.Store(index, true)

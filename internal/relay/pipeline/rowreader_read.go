@@ -1,7 +1,11 @@
 package pipeline
 
 import (
+	"time"
+
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/outbox/mapping"
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/relay/rowread"
 )
 
@@ -14,19 +18,14 @@ type reading struct {
 }
 
 // row returns the insert's current row. It returns nil if the row was deleted, or if the event never had one.
-func (r reading) row() *mapping.Row {
-	if r.page == nil {
-		return nil
-	}
-	return r.page.Rows[r.insert.id]
-}
+func (r reading) row() *mapping.Row { return r.page.Find(r.insert.id) }
 
 // isPending reports whether the insert's row is pending and due, and no earlier session has stored it.
 func (r reading) isPending() bool {
-	return r.row() != nil && r.insert.foundAt == 0 && judgeRow(r.row(), r.page, r.insert.event.DueAt) == ""
+	return r.insert.foundAt == 0 && judgeRow(pendingRows, r.row(), r.page, r.insert.event.DueAt) == ""
 }
 
-// readRows reads the current rows of the inserts. As in pageReader.read, the result can be shorter than the input, but it always
+// readRows reads the current rows of the inserts. As in readPages, the result can be shorter than the input, but it always
 // includes the first insert. An event without a row needs no page, but the gate must admit it.
 func (rr *rowReader) readRows(inserts []insert) ([]reading, error) {
 	p := rr.publisher
@@ -35,19 +34,26 @@ func (rr *rowReader) readRows(inserts []insert) ([]reading, error) {
 			return nil, err
 		}
 	}
-	pages, err := rr.readPages(inserts)
-	if err != nil {
-		return nil, err
+	if rr.isRepeat(&inserts[0].event) {
+		defer rr.report.Board.Clear(problem.RequestAwaitsLock, "")
 	}
-	readings := make([]reading, 0, len(pages))
-	for i, page := range pages {
-		in := &inserts[i]
-		if in.event.Emitted && !p.gate.Admits(in.event.XID, in.event.Position.Commit) {
-			break
+	for {
+		pages, err := p.readPages(len(inserts), func(i int) wantedRow { return rr.describeRow(&inserts[i]) }, slotKind)
+		readings := make([]reading, 0, len(pages))
+		for i, page := range pages {
+			in := &inserts[i]
+			if in.event.Emitted && !p.gate.Admits(in.event.XID, in.event.Position.Commit) {
+				break
+			}
+			readings = append(readings, reading{insert: in, page: page})
 		}
-		readings = append(readings, reading{insert: in, page: page})
+		if !rr.mustAwaitTable(readings) {
+			return readings, err
+		}
+		if err := wait.For(p.ctx, time.Second); err != nil {
+			return nil, err
+		}
 	}
-	return readings, nil
 }
 
 func (rr *rowReader) describeRow(in *insert) wantedRow {

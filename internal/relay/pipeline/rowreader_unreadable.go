@@ -5,35 +5,20 @@ package pipeline
 
 import (
 	"slices"
-	"time"
 
-	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/event/rowversion"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/relay/rowread"
 )
 
-// readPages returns the pages of the first inserts, as pageReader.read does.
-//
-// If an insert is being resent because the stream has lost its message, readPages waits until its table can be read. The row is
-// already marked as published, so no search for pending rows would find it later.
-func (rr *rowReader) readPages(inserts []insert) ([]*rowread.Page, error) {
-	p := rr.publisher
-	if rr.isRepeat(&inserts[0].event) {
-		defer rr.report.Board.Clear(problem.RequestAwaitsLock, "")
+// mustAwaitTable reports whether the first unreadable row belongs to an insert that is being resent, because the stream has lost its
+// message. That row is marked as published, so no search for pending rows would find it later. Resent inserts come before all others.
+func (rr *rowReader) mustAwaitTable(readings []reading) bool {
+	first := slices.IndexFunc(readings, func(r reading) bool { return r.page != nil && r.page.Unreadable })
+	if first < 0 || !rr.isRepeat(&readings[first].insert.event) {
+		return false
 	}
-	for {
-		pages, err := p.pages.read(len(inserts), func(i int) wantedRow { return rr.describeRow(&inserts[i]) }, rowread.LeaveToSweep)
-		// Resent inserts come before all others, so only the first unreadable one needs the test.
-		first := slices.IndexFunc(pages, func(page *rowread.Page) bool { return page != nil && page.Unreadable })
-		if first < 0 || !rr.isRepeat(&inserts[first].event) {
-			return pages, err
-		}
-		rr.report.Board.Raise(problem.RequestAwaitsLock, "", "id", inserts[first].id)
-		if err := wait.For(p.ctx, time.Second); err != nil {
-			return nil, err
-		}
-	}
+	rr.report.Board.Raise(problem.RequestAwaitsLock, "", "id", readings[first].insert.id)
+	return true
 }
 
 // noteUnreadableRow handles an event that an earlier session has stored, if its message has left the stream and its row can't be
@@ -48,7 +33,5 @@ func (rr *rowReader) noteUnreadableRow(was origin, id string) {
 	if sent.Digest == rowversion.None.Digest {
 		rr.publisher.reportResend(id)
 	}
-	_, recorded := rr.publisher.tracker.Progress()
-	rr.publisher.tracker.SetVersion(was.index, sent)
-	rr.sent.add(id, sentRow{index: was.index, digest: sent.Digest}, recorded)
+	rr.noteFound(was.index, id, sent)
 }

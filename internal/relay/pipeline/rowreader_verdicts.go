@@ -13,11 +13,14 @@ import (
 	"outbox-relay/internal/relay/telemetry"
 )
 
-// reportNotSent counts a skipped row in the metrics.
+// noteNotSent counts a skipped row in the metrics, and notes whether it is sent later.
 //
 // If an earlier session may have sent the row, publishing can pause while the relay waits for that message to arrive.
-// reportNotSent explains this pause in the log, once per session.
-func (rr *rowReader) reportNotSent(was origin, id string, reason telemetry.NotSent) {
+// noteNotSent explains this pause in the log, once per session.
+func (rr *rowReader) noteNotSent(was origin, id string, row *mapping.Row, reason telemetry.NotSent) {
+	if reason == telemetry.Scheduled || reason == telemetry.Reused {
+		rr.publisher.notePostponed(was.index, &row.Event)
+	}
 	rr.report.Metrics.NotSent[reason].Inc()
 	if !rr.hasNamedPause && rr.changes.mayBeInTransit(was) {
 		rr.hasNamedPause = true
@@ -83,7 +86,7 @@ func (rr *rowReader) judgeInsert(r reading, recorded uint64) (telemetry.NotSent,
 		}
 		return telemetry.Reused, nil
 	}
-	reason := judgeRow(row, r.page, e.DueAt)
+	reason := judgeRow(pendingRows, row, r.page, e.DueAt)
 	if reason == "" && wasSent && r.page.Now.Sub(last.readAt) < rr.duplicateWindow {
 		return telemetry.Reused, nil
 	}
@@ -93,15 +96,17 @@ func (rr *rowReader) judgeInsert(r reading, recorded uint64) (telemetry.NotSent,
 // judgeRow returns the reason for not sending a row now, or an empty string if it is to be sent.
 //
 // knownDue is an optional due time that the caller has already checked. If the row still has that due time, it counts as due.
-func judgeRow(row *mapping.Row, page *rowread.Page, knownDue []byte) telemetry.NotSent {
+func judgeRow(sends statuses, row *mapping.Row, page *rowread.Page, knownDue []byte) telemetry.NotSent {
 	switch {
-	case page.Unreadable:
+	case row == nil && page != nil && page.Unreadable:
 		return telemetry.Unreadable
 	case row == nil:
 		return telemetry.Gone
+	case sends == allRows:
+		return ""
 	case string(row.Event.Status) == "published", page.HasOutcome(row):
 		return telemetry.Done
-	case !row.Pending():
+	case !row.Pending() && (sends != pendingRowsAndFollowers || string(row.Event.Status) != "failed"):
 		return telemetry.Cancelled
 	case !bytes.Equal(row.Event.DueAt, knownDue) && !decoding.IsDue(&row.Event, page.Now):
 		return telemetry.Scheduled

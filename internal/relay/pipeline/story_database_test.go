@@ -236,7 +236,7 @@ func (d *database) States(ctx context.Context, ids []string, ifLocked rowread.Lo
 	for _, id := range ids {
 		if r, exists := d.rows[id]; exists {
 			version := textIf(d.columns.FollowsRows, d.readRow(r).Event.RowVersion.String())
-			states[id] = outbox.RowState{Status: r.status, Attempts: r.attempts, Version: version}
+			states[id] = outbox.RowState{Status: r.status, Attempts: r.attempts, Version: version, IsFollower: r.status == "failed" && r.isFollower}
 		}
 	}
 	return states, nil

@@ -81,20 +81,22 @@ func (t *tableRows) publishSwept(idsByTable [][]string, at event.Position, asked
 			if err := t.publisher.drain(); err != nil {
 				return published, err
 			}
-			b := newBatch(sweepKind)
-			b.rows.Run = sweep.Run(asked)
-			if err := t.addPending(b, ids); err != nil {
+			states, err := t.readStates(ids)
+			if err != nil {
 				return published, err
+			}
+			b := newBatch(sweepKind, sweep.Run(asked))
+			for _, id := range ids {
+				if states[id].Status == "pending" {
+					b.addRow(id, states[id])
+				}
 			}
 			if len(b.rows.IDs) == 0 {
 				continue
 			}
 			published += len(b.rows.IDs)
 			b.rows.End = event.Position{Commit: at.Commit, Ordinal: uint64(published)}
-			if err := t.journal.BeginBatch(t.publisher.ctx, b.rows); err != nil {
-				return published, err
-			}
-			if err := t.publishBatch(b, nil); err != nil {
+			if err := t.beginBatch(b); err != nil {
 				return published, err
 			}
 		}

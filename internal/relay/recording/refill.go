@@ -23,17 +23,14 @@ func (l LostList) ListLost(ctx context.Context) ([]record.LostMessage, error) {
 	})
 }
 
-// ListAllLost returns a page of the messages that wait, in any refill.
-func (l LostList) ListAllLost(ctx context.Context, offset int) ([]record.Message, error) {
+// ListNeighbours returns a page of the messages whose rows may fill a sequence.
+func (l LostList) ListNeighbours(ctx context.Context, offset int) ([]record.Message, error) {
 	return query(ctx, l.recorder, func(ctx context.Context, db *endpoints.Database) ([]record.Message, error) {
-		return db.Store.ListAllLost(ctx, offset, record.RefillPage)
-	})
-}
-
-// ListStored returns a page of the recent messages that the stream has, the newest first.
-func (l LostList) ListStored(ctx context.Context) ([]record.Message, error) {
-	return query(ctx, l.recorder, func(ctx context.Context, db *endpoints.Database) ([]record.Message, error) {
-		return db.Store.ListRecent(ctx, math.MaxInt64, record.RefillPage)
+		stored, err := db.Store.ListRecent(ctx, math.MaxInt64, record.RefillPage)
+		if err != nil || offset < len(stored) {
+			return stored[min(offset, len(stored)):], err
+		}
+		return db.Store.ListAllLost(ctx, offset-len(stored), record.RefillPage)
 	})
 }
 

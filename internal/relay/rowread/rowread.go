@@ -46,6 +46,20 @@ func CountBytes(pages []*Page) (bytes int) {
 	return bytes
 }
 
+// Find returns the row with this id, or nil. The page may be nil, as for an event without a row.
+func (p *Page) Find(id string) *mapping.Row {
+	if p == nil {
+		return nil
+	}
+	return p.Rows[id]
+}
+
+// Answers reports whether the page decides about the wanted row with this index: the row is there, gone or unreadable.
+func (p *Page) Answers(wanted Wanted, index int) bool {
+	xid := wanted.XIDs[index]
+	return index < p.Answered && (xid == 0 || p.Unreadable || p.Snapshot.Visible(xid))
+}
+
 // HasOutcome reports whether an outcome for this version of a row waits among the leftovers.
 func (p *Page) HasOutcome(row *mapping.Row) bool {
 	version, waits := p.waiting[string(row.Event.ID)]

@@ -62,7 +62,7 @@ var brokenSafeguards = []guardedFault{
 	},
 	{
 		fault{"pipeline: a row is marked whatever version it has by then", pipeline + "rowreader.go",
-			"p.tracker.SetVersion(index, e.RowVersion)", "p.tracker.SetVersion(index, rowversion.Version{})"},
+			"p.setVersionOf(index, row)", "p.tracker.SetVersion(index, rowversion.Version{})"},
 		endToEnd("TestUpdateRacesWithMark"),
 	},
 	{
@@ -165,7 +165,7 @@ var brokenSafeguards = []guardedFault{
 	},
 	{
 		fault{"pipeline: with delete, a backfilled or retried row is deleted although it has changed since it was sent", pipeline + "rows.go",
-			"case row != nil:", "case row != nil && t.rowReader != nil:"},
+			`if reason == "" {`, `if reason == "" && t.rowReader != nil {`},
 		endToEnd("TestBackfilledRowThatHasChangedIsNotDeleted"),
 	},
 	{

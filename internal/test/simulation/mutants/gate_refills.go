@@ -33,7 +33,7 @@ var brokenRefills = []guardedFault{
 		endToEnd("TestRefillLetsNoConsumerSkip"),
 	},
 	{
-		fault{"refill: a changed row is sent as the lost event", pipeline + "refill_rows.go", "return row.Digest != m.Version", "return false"},
+		fault{"refill: a changed row is sent as the lost event", pipeline + "refill.go", "return row.Digest != m.Version", "return false"},
 		endToEnd("TestRefillOfSweptAndChangedRows"),
 	},
 	{
