@@ -65,6 +65,25 @@ func (s *Store) EndRefill(ctx context.Context) error {
 	return s.change(ctx, "end the refill of the", `format = `+s.formatSQL(), ``, pgx.NamedArgs{})
 }
 
+// ReplaceWithHole makes the refill only fill the sequence of a lost message.
+func (s *Store) ReplaceWithHole(ctx context.Context, lost record.LostMessage) error {
+	return s.change(ctx, "give up a lost message of the", `updated_at = now()`, `,
+		emptied as (update {lost} l set id = null, run = '`+record.HoleRun+`', version = null from changed
+			where l.slot = changed.slot and refill = @refill and sequence = @sequence)`,
+		pgx.NamedArgs{"refill": lost.Refill, "sequence": lost.Former.Sequence})
+}
+
+// AbandonRefill removes the lost messages from a sequence on, and moves the checkpoint's sequence to the last of them. The stream then
+// ends below the checkpoint, and no list covers the difference.
+//
+// The store gives up its claim, since the session's next step would move the sequence back.
+func (s *Store) AbandonRefill(ctx context.Context, from uint64) error {
+	defer func() { s.epoch = 0 }()
+	return s.change(ctx, "abandon the refill of the", `message_id = null,
+			stream_sequence = greatest(stream_sequence, (select max(sequence) from {lost} where slot = @slot))`, `,
+		abandoned as (delete from {lost} l using changed where l.slot = changed.slot and sequence >= @from)`, pgx.NamedArgs{"from": from})
+}
+
 // ListLost returns up to limit messages that the refill sends next. They all have the same Refill.
 func (s *Store) ListLost(ctx context.Context, limit int) ([]record.LostMessage, error) {
 	rows, _ := s.conn.Query(ctx, s.sql(`select sequence, coalesce(id, ''), coalesce(run, ''), coalesce(version, '') as lost_version, refill from {lost}

@@ -33,8 +33,8 @@ type LostMessage struct {
 	Former Message
 }
 
-// HoleRun is the run of a LostMessage that stands for a sequence which an earlier loss had emptied, before the stream went back
-// past it. The refill only fills that sequence, since its event has another message or another LostMessage.
+// HoleRun is the run of a LostMessage that the refill only fills. Either an earlier loss had emptied that sequence, and its event has
+// another message or another LostMessage; or NATS has rejected the event, and that is reported.
 const HoleRun = "hole"
 
 // IsHole reports whether the message stands for such a sequence.

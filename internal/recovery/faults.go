@@ -90,7 +90,7 @@ func (f Facts) noCheckpoint() error {
 func (f Facts) forgot(what string) error {
 	return &fault.Error{What: what, Remedy: fault.MessagesLostRemedy +
 		". Then `outbox-relay verify --repair`, run as the table's owner, publishes the lost events again. " +
-		"The relay does that by itself only for its last 10 minutes of messages, and needs OUTBOX_CONFIRM_DELAY for events that leave no row"}
+		"The relay does that by itself only for its last 10 minutes of messages and while their rows exist, and needs OUTBOX_CONFIRM_DELAY for events that leave no row"}
 }
 
 // Unmarked returns why the rows don't show what was published; empty: they do.

@@ -76,7 +76,7 @@ func describeLostMessages(gap provenance.Gap, s facts.Settings) *fault.Error {
 }
 
 func describeLostEvents(gap provenance.Gap, _ facts.Settings) *fault.Error {
-	return &fault.Error{What: "NATS has lost events that the relay can't send again, since their rows are missing, changed or unreadable" +
+	return &fault.Error{What: "NATS has lost events that the relay can't send again, since their rows are missing, changed, unreadable or too large" +
 		describeIncident(gap, "ids"),
 		Remedy: "nothing is needed for an event that you have erased. Otherwise write it again; or, if its row is still there, send it as it is now " +
 			"with `outbox-relay replay --id ID` as the table's owner. The relay's log has all ids. Then " + acceptGaps}

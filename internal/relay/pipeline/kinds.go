@@ -40,6 +40,8 @@ const (
 	parkAgain
 	// skip leaves the row as it is, and records a skipped request.
 	skip
+	// giveUpAndFill reports the event as lost, and lets a repeat of another one take its sequence.
+	giveUpAndFill
 )
 
 // These are the six jobs that publish rows from the table.
@@ -55,7 +57,7 @@ var (
 	// A replay publishes the rows that a request names once more.
 	replayKind = &rowKind{name: telemetry.Replay, storedAs: record.Replay, sends: allRows, onRejection: skip, isBulk: true}
 	// A refill replaces the messages that the stream has lost.
-	refillKind = &rowKind{name: telemetry.Refill, sends: allRows, onRejection: skip, isBulk: true}
+	refillKind = &rowKind{name: telemetry.Refill, sends: allRows, onRejection: giveUpAndFill, isBulk: true}
 )
 
 // slotKind applies while no job runs, and so the events come from the slot.

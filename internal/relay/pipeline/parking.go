@@ -61,7 +61,10 @@ func (p *publisher) Rejected(ctx context.Context, index uint64, e *event.Event, 
 // OUTBOX_ON_REJECT=halt returns a *Halt. A replay is only skipped, since its row already says that the event was published.
 // Both the reader and the sender call it.
 func (p *publisher) decideToPark(ctx context.Context, index uint64, e *event.Event, reason string) (bool, error) {
-	if p.kind().onRejection == skip {
+	switch p.kind().onRejection {
+	case giveUpAndFill:
+		return false, p.batch.Load().refill.handleRejection(ctx, e, reason)
+	case skip:
 		p.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: e.Position})
 		p.tracker.Skip(index)
 		p.report.Log.Warn("event can't be replayed", "id", string(e.ID), "run", e.Run, "reason", reason)

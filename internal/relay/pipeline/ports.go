@@ -161,6 +161,10 @@ type LostList interface {
 	ListNeighbours(ctx context.Context, offset int) ([]record.Message, error)
 	// NoteGivenUp records for the operator that a lost event can't be sent again. Call it before the event gets its outcome.
 	NoteGivenUp(ctx context.Context, name string) error
+	// ReplaceWithHole makes later sessions only fill the sequence of a lost message.
+	ReplaceWithHole(context.Context, record.LostMessage) error
+	// AbandonFrom takes the messages from a sequence on off the list, and moves the checkpoint's sequence to the last of them.
+	AbandonFrom(ctx context.Context, sequence uint64) error
 	// EndRefill records that the list is empty.
 	EndRefill(context.Context) error
 }

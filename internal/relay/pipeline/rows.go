@@ -101,7 +101,7 @@ func (t *tableRows) publishPage(b *batch, place int) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	if b.kind == replayKind && pages[0].Unreadable {
+	if b.kind.onRejection == skip && pages[0].Unreadable {
 		t.skipUnreadableRequest(pages[0].Cause, p.position)
 	}
 	if b.kind.obeysHolds {

@@ -38,6 +38,10 @@ func (j *journal) record(limit int) bool {
 	batch := j.story.tracker.Batch(limit, func(uint32) bool { return true })
 	for _, item := range batch.Items {
 		j.story.out.add("record %s", j.describe(item))
+		if item.Refill != nil {
+			j.story.lost.remove(item.Refill.Lost)
+			continue
+		}
 		j.markRow(item)
 		if item.Outcome == tracker.Parked && item.Rejected.Hold != nil {
 			j.story.holds.add(record.HoldEntry{Aggregate: *item.Rejected.Hold, ID: string(item.ID)})
@@ -67,6 +71,8 @@ func (j *journal) describe(item tracker.Item) string {
 		text += " without an outcome"
 	}
 	switch {
+	case item.Refill != nil:
+		text += fmt.Sprint(" for ", item.Refill.Lost.Former.Sequence)
 	case item.Emitted:
 		text += ", no row"
 	case item.Version == rowversion.DontMark:

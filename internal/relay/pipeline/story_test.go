@@ -101,6 +101,7 @@ type story struct {
 	journal  *journal
 	sender   *sender
 	holds    *holdList
+	lost     *lostList
 
 	// calls counts the calls of ports that can fail. The one with the number failingCall does.
 	calls       atomic.Int64

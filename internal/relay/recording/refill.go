@@ -41,6 +41,16 @@ func (l LostList) NoteGivenUp(ctx context.Context, name string) error {
 	})
 }
 
+// ReplaceWithHole makes later sessions only fill the sequence of a lost message.
+func (l LostList) ReplaceWithHole(ctx context.Context, lost record.LostMessage) error {
+	return l.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.ReplaceWithHole(ctx, lost) })
+}
+
+// AbandonFrom gives up the refill from a sequence on.
+func (l LostList) AbandonFrom(ctx context.Context, sequence uint64) error {
+	return l.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.AbandonRefill(ctx, sequence) })
+}
+
 // EndRefill records that no message waits any more.
 func (l LostList) EndRefill(ctx context.Context) error {
 	return l.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.EndRefill(ctx) })

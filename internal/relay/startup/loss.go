@@ -134,7 +134,7 @@ func beginRefill(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint, 
 const rewindPage = 256
 
 // findRewind returns how far a stream that has lost its end agrees with the list of recent messages. It returns nil unless a
-// refill can replace the rest: the list must cover all of it, and if any of those events is newly lost, one must have had a row.
+// refill can replace the rest: the list must cover all of it, and if any of those events is newly lost, it needs rows.
 func findRewind(ctx context.Context, e *endpoints.Conns, stream sink.Stream, cp record.Checkpoint) (*recovery.Rewind, error) {
 	store := e.DB.Store
 	recent, err := store.ReadRecent(ctx, 0)
@@ -154,11 +154,29 @@ func findRewind(ctx context.Context, e *endpoints.Conns, stream sink.Stream, cp 
 	if lost.Minus(recent.Lost).IsEmpty() {
 		return &rewind, nil
 	}
-	hasRows, err := store.HasRecentRowsAfter(ctx, rewind.Sequence)
-	if err != nil || !hasRows {
+	if hasRows, err := mayHaveRowsToSend(ctx, e, cp, rewind.Sequence); err != nil || !hasRows {
 		return nil, err
 	}
 	return &rewind, nil
+}
+
+// mayHaveRowsToSend reports whether a message after the sequence was made from a row, and some row is left that can take its place.
+// It only foresees the usual case, in which a cleanup has deleted all rows. The refill itself stops if it finds none that it can send.
+func mayHaveRowsToSend(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint, after uint64) (bool, error) {
+	ids, err := e.DB.Store.ListRecentIDsAfter(ctx, after, record.RefillPage)
+	// The rows of an unfinished refill aren't in this list.
+	if err != nil || len(ids) == 0 || checkpoint.IsRefilling(cp) {
+		return len(ids) > 0, err
+	}
+	stored, err := e.DB.Store.ListRecent(ctx, after, record.RefillPage)
+	if err != nil {
+		return false, err
+	}
+	for _, m := range stored {
+		ids = append(ids, m.ID)
+	}
+	rows, unread := e.DB.Table.RowStates(ctx, e.DB.SQL, ids)
+	return len(rows) > 0 || unread != nil, nil
 }
 
 // findLastSurvivor goes back from a sequence while other messages have taken the places of listed ones. Another publisher can

@@ -29,8 +29,8 @@ var brokenRefills = []guardedFault{
 		endToEnd("TestRemovedMessagesAreNotRefilled"),
 	},
 	{
-		fault{"refill: a deleted row's sequence isn't filled", pipeline + "refill.go", "if r.nextSequence <= lost.Former.Sequence {", "if false {"},
-		endToEnd("TestRefillLetsNoConsumerSkip"),
+		fault{"refill: a deleted row's sequence isn't filled", pipeline + "refill.go", "if lost.Former.Sequence < r.nextSequence {", "if true {"},
+		stories,
 	},
 	{
 		fault{"refill: a changed row is sent as the lost event", pipeline + "refill.go", "return row.Digest != m.Version", "return false"},

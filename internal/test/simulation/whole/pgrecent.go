@@ -33,11 +33,14 @@ var recentStatements = []model{
 	}},
 	{"select h.commit_lsn::text, h.ordinal, ", none}, // No relay has OUTBOX_CONFIRM_DELAY, so there are no older checkpoints.
 	{" as recent_version from ", (*statementCall).listRecent},
-	{" as has_recent_rows", func(s *statementCall) [][]any {
-		isAfter := func(sequence uint64) bool {
-			return sequence > uint64(s.value(1).(int64)) && s.recent.messages[sequence].id != ""
+	{" as recent_ids", func(s *statementCall) [][]any {
+		ids := []string{}
+		for sequence, m := range s.recent.messages {
+			if sequence > uint64(s.value(1).(int64)) && m.id != "" {
+				ids = append(ids, m.id)
+			}
 		}
-		return [][]any{{slices.ContainsFunc(slices.Collect(maps.Keys(s.recent.messages)), isAfter)}}
+		return [][]any{{ids}}
 	}},
 	{"copied as (insert into", change((*statementCall).beginRefill)},
 	{"synced as (delete from", change(func(s *statementCall, _ *record.Checkpoint) {
