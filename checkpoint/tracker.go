@@ -58,6 +58,12 @@ func (t *Tracker) SetVersion(index uint64, version rowversion.Version) {
 	t.events.SetVersion(index, version)
 }
 
+func (t *Tracker) SetChecksum(index uint64, checksum event.Checksum) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.events.SetChecksum(index, checksum)
+}
+
 func (t *Tracker) SetRefill(index uint64, item *tracker.RefillItem) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -1,6 +1,8 @@
 package record
 
 import (
+	"encoding/binary"
+	"encoding/hex"
 	"fmt"
 	"strings"
 
@@ -18,6 +20,27 @@ type Message struct {
 	Run string
 	// Version is the digest of the row as it was sent, or zero if that is unknown.
 	Version rowversion.Digest
+	// Checksum takes the place of an unknown Version. If both are zero, the row counts as unchanged.
+	Checksum event.Checksum
+}
+
+// AppendVersion appends the stored form of Version, or else that of Checksum, both in hex.
+func (m Message) AppendVersion(dst []byte) []byte {
+	if m.Version != (rowversion.Digest{}) || m.Checksum == 0 {
+		return m.Version.Append(dst)
+	}
+	var room [checksumBytes]byte
+	return hex.AppendEncode(dst, binary.BigEndian.AppendUint32(room[:0], uint32(m.Checksum)))
+}
+
+const checksumBytes = 4
+
+// ParseVersion reads the result of AppendVersion.
+func (m *Message) ParseVersion(text string) {
+	m.Version = rowversion.ParseDigest(text)
+	if decoded, err := hex.DecodeString(text); err == nil && len(decoded) == checksumBytes {
+		m.Checksum = event.Checksum(binary.BigEndian.Uint32(decoded))
+	}
 }
 
 // IsSwept reports whether a sweep has sent the message.

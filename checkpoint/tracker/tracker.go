@@ -51,6 +51,7 @@ type Item struct {
 	Rejected *Rejected          // set if it is parked
 	Refill   *RefillItem        // set if it is part of a refill
 	Version  rowversion.Version // the outcome is for a row with this version
+	Checksum event.Checksum     // of the values in its message
 	Created  time.Time          // its row's created_at, if that tells its partition; otherwise zero
 
 	open bool          // the checkpoint can't be at this event: see Tracker.Stored
@@ -107,6 +108,13 @@ func (t *Tracker) AddEmitted(pos event.Position, xid uint32, id []byte) uint64 {
 func (t *Tracker) SetVersion(index uint64, version rowversion.Version) {
 	if index >= t.head && index < t.tail {
 		t.at(index).Version = version
+	}
+}
+
+// SetChecksum says which values the event's message has. It must come before the event's outcome.
+func (t *Tracker) SetChecksum(index uint64, checksum event.Checksum) {
+	if index >= t.head && index < t.tail {
+		t.at(index).Checksum = checksum
 	}
 }
 

@@ -24,6 +24,8 @@ func (p *publisher) Stored(s window.Stored) {
 	if s.Inferred && p.isDoubtful(s.Index) {
 		p.tracker.SetVersion(s.Index, rowversion.DontMark)
 		p.reportResend(string(e.ID))
+	} else if !e.Emitted {
+		p.tracker.SetChecksum(s.Index, e.Checksum())
 	}
 	p.tracker.Stored(s.Index, s.Sequence, s.Divides && p.found.allowsCheckpointAt(s.Index))
 	p.reportStored(p.stream, s)

@@ -66,6 +66,9 @@ func (q *queue) add(last *lastEvent) error {
 	m, isStored := p.findStored(index, e.Position, e.ID, e)
 	switch {
 	case isStored && q.rowReader == nil:
+		if len(last.missing) == 0 && !e.Emitted {
+			p.tracker.SetChecksum(index, e.Checksum())
+		}
 		p.markFound(index, m.sequence, e.AggregateType)
 		return nil
 	case isStored && (e.Emitted || m.hasVersion()):

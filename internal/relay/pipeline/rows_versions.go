@@ -62,6 +62,7 @@ func (t *tableRows) setFoundVersion(kind *rowKind, r batchRow, m foundMessage) {
 	switch {
 	case t.rowReader == nil && r.row != nil:
 		p.setVersionOf(index, r.row)
+		p.tracker.SetChecksum(index, r.row.Event.Checksum())
 	case t.rowReader == nil:
 	case kind.sends == allRows:
 		// A replay marks a failed row as published, if that hasn't changed since. It leaves any other row as it is.

@@ -71,7 +71,8 @@ type database struct {
 	columns event.Columns
 	rows    map[string]row
 	// payloads names each digest by the payload that it stands for.
-	payloads map[rowversion.Digest]string
+	payloads  map[rowversion.Digest]string
+	checksums map[event.Checksum]string
 	// errors has the error of each table that can't be read. It needs mu, since the pipeline reads a locked table again on a timer.
 	errors map[string]error
 	mu     sync.Mutex
@@ -92,7 +93,7 @@ var (
 
 func newDatabase(s *story) *database {
 	return &database{story: s, rows: map[string]row{}, payloads: map[rowversion.Digest]string{rowversion.None.Digest: "unknown"},
-		errors: map[string]error{}, pageSize: math.MaxInt, key: firstKey}
+		checksums: map[event.Checksum]string{}, errors: map[string]error{}, pageSize: math.MaxInt, key: firstKey}
 }
 
 func (d *database) runCommand(c command) bool {
@@ -157,6 +158,7 @@ func (d *database) readRow(r row) *mapping.Row {
 	e.Commit = time.Time{}
 	e.RowVersion = rowversion.Version{Digest: decoded.Version().Digest, Xmin: r.xmin}
 	d.payloads[e.RowVersion.Digest] = r.payload + textIf(r.due == "later", "-later")
+	d.checksums[e.Checksum()] = r.payload
 	return &mapping.Row{Event: e, Digest: e.RowVersion.Digest, Unprintable: textIf(r.isUnprintable, "unprintable")}
 }
 

@@ -24,7 +24,8 @@ import (
 type journal struct {
 	story *story
 	// isHeld is true while only the command "record" records outcomes.
-	isHeld bool
+	isHeld         bool
+	showsChecksums bool
 	// sequence is that of the checkpoint.
 	sequence uint64
 	// parts has the listed rows that the backfill hasn't taken yet.
@@ -79,6 +80,9 @@ func (j *journal) describe(item tracker.Item) string {
 		text += ", leave the row"
 	case item.Version != rowversion.Version{}:
 		text += ", version " + j.story.database.nameDigest(item.Version.Digest)
+	}
+	if j.showsChecksums && item.Checksum != 0 {
+		text += ", checksum of " + j.story.database.checksums[item.Checksum]
 	}
 	return text + textIf(!item.Created.IsZero(), ", in the partition of "+item.Created.Format(time.DateOnly))
 }

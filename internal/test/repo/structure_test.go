@@ -66,7 +66,7 @@ func TestPartsImportOneWay(t *testing.T) {
 func TestPurePackages(t *testing.T) {
 	helpers := []string{"outbox-relay/internal/base/backoff", "outbox-relay/internal/base/quote", "outbox-relay/internal/fault", "outbox-relay/internal/postgres/charset", "outbox-relay/internal/postgres/pgtime"}
 	library := []string{"bytes", "cmp", "crypto/hmac", "crypto/sha256", "encoding/binary", "encoding/hex", "encoding/json", "errors", "fmt", "hash", "iter", "maps", "math", "math/bits", "regexp",
-		"hash/fnv", "slices", "sort", "strconv", "strings", "time", "unicode", "unicode/utf8", "github.com/jackc/pglogrepl"}
+		"hash/crc32", "hash/fnv", "slices", "sort", "strconv", "strings", "time", "unicode", "unicode/utf8", "github.com/jackc/pglogrepl"}
 	for _, folder := range pure {
 		for _, path := range importsOf(t, folder) {
 			ours, isOurs := strings.CutPrefix(path, "outbox-relay/")
