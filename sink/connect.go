@@ -103,6 +103,8 @@ type Client struct {
 	// initialSwitchesLeft is how many more servers the client may try before its first answer from a leader: see askLeader.
 	initialSwitchesLeft atomic.Int64
 	peers               peerList
+	absence             absence
+	restarts            restartSigns
 	denials             denialWatch
 
 	causes causes
@@ -202,6 +204,7 @@ func (c *Client) options() []nats.Option {
 			if late > slowAfter && !errors.Is(err, errDead) && !errors.Is(err, errLeft) {
 				err = fmt.Errorf("%w: an event was on its way for %s: if the link is slow, raise ping_interval in the server's configuration", err, late.Round(time.Second))
 			}
+			c.absence.begin(time.Now())
 			c.causes.away.Again("connection to NATS lost", "error", err)
 			if sender := c.sender.Load(); sender != nil {
 				(*sender).fail(fmt.Errorf("connection to NATS lost: %w", err))
@@ -212,6 +215,7 @@ func (c *Client) options() []nats.Option {
 			c.wire.connected(nc)
 			c.peers.remember(nc)
 			c.reconnects.Add(1)
+			c.absence.end(time.Now())
 			c.reported.Store(nil)
 			c.causes.reported.Forget()
 			c.causes.away.Over("connected to NATS again", "server", c.describeServer())
@@ -305,10 +309,12 @@ func (c *Client) logServerError(err error) {
 
 // dial connects, and repeats that with growing pauses as long as waiting can help.
 func (c *Client) dial(ctx context.Context) error {
+	c.absence.begin(time.Now())
 	for attempt := 0; ; attempt++ {
 		nc, err := nats.Connect(joinLibraryURLs(c.config.Servers...), c.options()...)
 		if err == nil {
 			c.nc = nc
+			c.absence.end(time.Now())
 			c.wire.connected(nc)
 			c.peers.remember(nc)
 			c.causes.away.Over("no longer waiting for NATS")

@@ -90,6 +90,12 @@ type Recent struct {
 	ExpiredUpTo uint64
 	// SyncedUpTo is the sequence up to which messages are so old that NATS has synced them.
 	SyncedUpTo uint64
+	// OldUpTo is like SyncedUpTo, but leaves out the time in which the relay couldn't reach NATS.
+	OldUpTo uint64
+	// RestoredUpTo is the sequence up to which the list may come from a backup.
+	RestoredUpTo uint64
+	// Pauses has the sequences at which the stream has ended for a second or more, and the last one.
+	Pauses seqset.Set
 }
 
 // UnknownServer stands for a server that the relay isn't directly connected to, or for a cluster.
@@ -97,3 +103,14 @@ const UnknownServer = "unknown"
 
 // Watched returns the listed sequences whose messages were in the stream at the last loss check, or were stored since.
 func (r Recent) Watched() seqset.Set { return r.Listed.Minus(r.Deleted).Minus(r.Lost) }
+
+// FindOutdated returns the sequence up to which the list may have missed deliberate removals. That holds for the entries of a backup,
+// and for those from before something else has moved the checkpoint, such as a release without this list.
+func (r Recent) FindOutdated() uint64 {
+	unbroken := r.Listed.LastRange()
+	if unbroken.Last < r.Sequence {
+		return unbroken.Last
+	}
+	earlier := r.Listed.Minus(seqset.Set{unbroken})
+	return max(r.RestoredUpTo, earlier.LastRange().Last)
+}

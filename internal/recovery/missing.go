@@ -2,6 +2,7 @@ package recovery
 
 import (
 	"cmp"
+	"slices"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/seqset"
@@ -22,6 +23,13 @@ type Missing struct {
 	// MayHaveRestarted is true if the relay has started, reconnected or seen a new leader since the last loss check. It matters only
 	// if Process or Recent.Server is empty.
 	MayHaveRestarted bool
+	// HidesRestarts is true if the stream's server can restart without any of these signs.
+	HidesRestarts bool
+	// CheckedUpTo is the stream's last sequence at the last loss check.
+	CheckedUpTo uint64
+	// IsSampled is true if messages across the list were read since the last sign of a restart. Until then, the server may count
+	// messages that it has lost.
+	IsSampled bool
 }
 
 // Verdict sorts the relay's recent messages that the stream lacks.
@@ -30,19 +38,32 @@ type Verdict struct {
 	Lost seqset.Set
 	// Deleted has the listed messages that must stay away.
 	Deleted seqset.Set
-	// Server is the new value of record.Recent.Server.
+	// Unexplained has the messages that stay away, although they may be lost. They must be reported.
+	Unexplained seqset.Set
+	// NeedsSamples is true if more messages may be lost than the server knows.
+	NeedsSamples bool
+	// Server is the new value of record.Recent.Server. It keeps the evidence of a restart until the samples are read.
 	Server string
 }
 
-// Judge finds the lost messages. A message is lost only if retention can't explain its absence, and the stream's server has restarted
-// since the last loss check.
+// Judge finds the lost messages. A message is lost only if retention can't explain its absence, the stream's server has restarted
+// since the last loss check, and a deliberate removal is unlikely to have gone unnoticed.
 func (m Missing) Judge() Verdict {
 	missing := m.Front.Union(m.Holes)
 	watched := m.Recent.Watched()
+	ours := watched.Union(seqset.Between(m.Recent.Sequence+1, m.UnrecordedUpTo))
+	suspect := missing.Intersect(ours).Minus(m.Removable).Minus(m.explainFront())
 	v := Verdict{Server: cmp.Or(m.Process, record.UnknownServer)}
-	if m.hasRestarted() {
-		ours := watched.Union(seqset.Between(m.Recent.Sequence+1, m.UnrecordedUpTo))
-		v.Lost = missing.Intersect(ours).Minus(m.Removable).Minus(m.explainFront())
+	switch {
+	case m.hasRestarted():
+		v.Unexplained = suspect.Intersect(m.selectUnwatched())
+		v.Lost = suspect.Minus(v.Unexplained)
+		v.NeedsSamples = !m.IsSampled && !watched.Minus(missing).Minus(m.Removable).IsEmpty()
+	case m.HidesRestarts:
+		v.Unexplained = m.selectFormerEnds(suspect.Intersect(watched))
+	}
+	if v.NeedsSamples {
+		v.Server = m.Recent.Server
 	}
 	v.Deleted = missing.Intersect(watched).Minus(v.Lost)
 	return v
@@ -53,6 +74,29 @@ func (m Missing) hasRestarted() bool {
 		return m.MayHaveRestarted
 	}
 	return m.Recent.Server != m.Process
+}
+
+// selectUnwatched returns the sequences that somebody may have removed while no relay was watching.
+//
+// A power cut often stops the relay, too, and for long. So it still explains an old run of missing messages at the stream's end,
+// which no purge of the oldest messages leaves.
+func (m Missing) selectUnwatched() seqset.Set {
+	ends := slices.DeleteFunc(slices.Clone(m.Holes), func(run seqset.Range) bool { return run.Last < m.Recent.Sequence })
+	return m.selectUpTo(m.Recent.OldUpTo).Minus(ends).Union(m.selectUpTo(m.Recent.FindOutdated()))
+}
+
+// selectUpTo returns the sequences up to a listed one. The messages after the checkpoint have no entry, and count like the last one.
+func (m Missing) selectUpTo(listed uint64) seqset.Set {
+	if listed > 0 && listed == m.Recent.Sequence {
+		listed = max(listed, m.UnrecordedUpTo)
+	}
+	return seqset.Between(1, listed)
+}
+
+// selectFormerEnds returns the runs with which the stream has ended for a while since the last loss check. An unseen power cut
+// leaves such a run, and new events may follow it before the relay looks again.
+func (m Missing) selectFormerEnds(runs seqset.Set) seqset.Set {
+	return slices.DeleteFunc(runs, func(run seqset.Range) bool { return run.Last < m.CheckedUpTo || !m.Recent.Pauses.Has(run.Last) })
 }
 
 // explainFront returns the sequences before the first message that count as expired or purged. Without the process's id, a restart

@@ -2,6 +2,7 @@ package streamview
 
 import (
 	"context"
+	"slices"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -104,6 +105,15 @@ func (s *Stream) countListableHoles(info jetstream.StreamInfo) uint64 {
 		return 32 << 20 / bytesPerSequence
 	}
 	return uint64(s.conn.MaxPayload()) / 2 / bytesPerSequence
+}
+
+// HasReplicaOnConnectedServer reports whether the connection leads to a server that keeps the stream, alone or in a cluster.
+func (s *Stream) HasReplicaOnConnectedServer(info jetstream.StreamInfo) bool {
+	if !IsClustered(&info) || info.Cluster.Name != s.conn.ConnectedClusterName() {
+		return s.IsOnConnectedServer(info)
+	}
+	name := s.conn.ConnectedServerName()
+	return info.Cluster.Leader == name || slices.ContainsFunc(info.Cluster.Replicas, func(peer *jetstream.PeerInfo) bool { return peer.Name == name })
 }
 
 // IsOnConnectedServer reports whether the stream is on a single server, and the connection leads to that very server.

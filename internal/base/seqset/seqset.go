@@ -88,6 +88,21 @@ func (s Set) Count() (count uint64) {
 	return count
 }
 
+// Sample returns up to limit sequences at even distances. It begins with the highest, and goes down.
+func (s Set) Sample(limit uint64) (samples []uint64) {
+	step := (s.Count() + limit - 1) / limit
+	// skip is the number of sequences to pass before the next sample.
+	var skip uint64
+	for _, r := range slices.Backward(s) {
+		length := r.Last - r.First + 1
+		for ; skip < length; skip += step {
+			samples = append(samples, r.Last-skip)
+		}
+		skip -= length
+	}
+	return samples
+}
+
 // LastRange returns the range with the highest sequences, or the zero value for an empty set.
 func (s Set) LastRange() Range {
 	if s.IsEmpty() {

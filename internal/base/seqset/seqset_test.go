@@ -50,3 +50,15 @@ func TestParseRefusesOtherText(t *testing.T) {
 		}
 	}
 }
+
+func TestSample(t *testing.T) {
+	set := Between(1, 4).Union(Of(7)).Union(Between(10, 13))
+	for limit, want := range map[uint64][]uint64{1: {13}, 3: {13, 10, 3}, 5: {13, 11, 7, 3, 1}, 100: {13, 12, 11, 10, 7, 4, 3, 2, 1}} {
+		if got := set.Sample(limit); !slices.Equal(got, want) {
+			t.Errorf("up to %d samples are %v, want %v", limit, got, want)
+		}
+	}
+	if got := Set(nil).Sample(5); got != nil {
+		t.Errorf("the empty set has the samples %v", got)
+	}
+}

@@ -24,7 +24,7 @@ type Config struct {
 	// UseStore calls the function with the checkpoint's store.
 	UseStore func(context.Context, func(context.Context, *checkpoint.Store) error) error
 	// ChecksForLoss makes the auditor compare the list of recent messages with the stream. FirstReading is the start's reading of the
-	// stream, or zero if it has none.
+	// stream, or zero if it has none, or if that needs samples.
 	ChecksForLoss bool
 	FirstReading  sink.MissingSequences
 	// Patterns cover all subjects of the outbox. There are none if a column has the whole subject.
@@ -57,8 +57,9 @@ type Auditor struct {
 	// hasInspected is true once InspectOwnStream has run to its end.
 	hasInspected bool
 	unanswered   unansweredRequests
-	// verdictDue has a buffer of one.
+	// verdictDue and samplesDue have a buffer of one.
 	verdictDue chan struct{}
+	samplesDue chan comparison
 	// storingWatch is held from a change of watch until that is stored. It is taken before mu.
 	storingWatch sync.Mutex
 
@@ -84,7 +85,8 @@ type storedEvent struct {
 
 // New returns an auditor. It asks no server yet.
 func New(config Config) *Auditor {
-	a := &Auditor{config: config, inspections: make(chan inspection), waited: config.Waited, reading: config.FirstReading, verdictDue: make(chan struct{}, 1)}
+	a := &Auditor{config: config, inspections: make(chan inspection), waited: config.Waited, reading: config.FirstReading,
+		verdictDue: make(chan struct{}, 1), samplesDue: make(chan comparison, 1)}
 	if cp := config.Checkpoint; cp.MessageID != "" {
 		a.last = storedEvent{sequence: cp.Sequence, id: []byte(cp.MessageID)}
 	}

@@ -112,6 +112,7 @@ var errPaused = errors.New("the last such request got no answer, and may have br
 type requestKind struct {
 	stream         string
 	listsConsumers bool
+	readsSamples   bool
 	// isBrief is true for a request with the short timeout, briefSearchTime. If such a request gets no answer, one with the long timeout
 	// is still allowed.
 	isBrief bool

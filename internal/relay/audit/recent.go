@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/seqset"
-	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/recovery"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"
@@ -32,15 +32,47 @@ var errNotCompared = errors.New("NATS hasn't said which messages the stream lack
 // DescribeMissing combines a summary of the list with a later reading of the stream. The caller adds the remaining facts.
 func DescribeMissing(recent record.Recent, reading sink.MissingSequences) recovery.Missing {
 	stream := reading.Stream
-	return recovery.Missing{Recent: recent, Front: stream.Front, Holes: stream.Holes, Removable: stream.Removable, Process: reading.Process}
+	return recovery.Missing{Recent: recent, Front: stream.Front, Holes: stream.Holes, Removable: stream.Removable, Process: reading.Process,
+		HidesRestarts: reading.HidesRestarts, IsSampled: reading.IsSampled}
 }
 
 // CheckForLoss is the step of the job that compares the list with the stream. It pauses first, since the start has just compared them.
+//
+// After a restart of NATS, it also reads samples. New messages don't hide what these find, so no event waits for them.
 func (a *Auditor) CheckForLoss(ctx context.Context) (time.Duration, error) {
-	if err := wait.For(ctx, lossCheckPause); err != nil {
-		return 0, err
+	select {
+	case <-ctx.Done():
+		return 0, context.Cause(ctx)
+	case <-time.After(lossCheckPause):
+	case unsampled := <-a.samplesDue:
+		a.readSamples(ctx, unsampled)
 	}
 	return 0, a.checkRecent(ctx)
+}
+
+// comparison has both sides of a loss check.
+type comparison struct {
+	recent  record.Recent
+	reading sink.MissingSequences
+}
+
+// readSamples logs a failure, and lets the loss check go on with the messages that it could read.
+func (a *Auditor) readSamples(ctx context.Context, c comparison) {
+	reading, cancel := context.WithTimeout(ctx, lossCheckPause)
+	defer cancel()
+	client := a.config.Client
+	request := requestKind{stream: client.View().Name, readsSamples: true}
+	among := c.recent.Watched()
+	paused := a.unanswered.begin(request)
+	if paused != nil {
+		among = nil
+	}
+	err := cmp.Or(paused, client.ReadSamples(reading, c.reading, among))
+	if err == nil {
+		a.unanswered.noteAnswered(request)
+	} else if ctx.Err() == nil {
+		a.config.Report.Log.Info("continuing without reading samples of the stream's recent messages", "error", err)
+	}
 }
 
 // newLossInspection returns the inspection for lost messages. It reads the last message before the stream's state, since a server
@@ -62,6 +94,7 @@ func (a *Auditor) noteInterruption() {
 	defer a.mu.Unlock()
 	if a.hasInspected {
 		a.reading = sink.MissingSequences{}
+		a.config.Client.NoteSilence()
 	}
 }
 
@@ -102,25 +135,61 @@ func (a *Auditor) compareRecent(ctx context.Context, hole seqset.Set) error {
 	missing.Holes = missing.Holes.Union(hole)
 	missing.UnrecordedUpTo = last
 	missing.MayHaveRestarted = reading.ConnectionStamp != previous.ConnectionStamp
+	missing.CheckedUpTo = previous.Stream.Info.State.LastSeq
 	verdict := missing.Judge()
 	if !verdict.Lost.IsEmpty() {
 		return ErrLost
 	}
-	return a.config.UseStore(ctx, func(ctx context.Context, store *checkpoint.Store) error {
-		err := store.RecordLossCheck(ctx, recent, checkpoint.LossCheck{Server: verdict.Server, Deleted: verdict.Deleted, SyncedUpTo: recent.SyncedUpTo})
-		if err == nil {
-			a.mu.Lock()
-			defer a.mu.Unlock()
-			a.reading = reading
-		}
+	if err := a.ReportUnexplained(ctx, verdict); err != nil {
 		return err
+	}
+	return a.recordLossCheck(ctx, comparison{recent, reading}, verdict)
+}
+
+// recordLossCheck updates the list after a check that has found nothing to send again. If that check needs samples, the stream isn't
+// known to be whole, so the list keeps its old entries, and the next check assumes the same restart.
+func (a *Auditor) recordLossCheck(ctx context.Context, c comparison, verdict recovery.Verdict) error {
+	check := checkpoint.LossCheck{Server: verdict.Server, Deleted: verdict.Deleted}
+	if !verdict.NeedsSamples {
+		check.SyncedUpTo = c.recent.SyncedUpTo
+	}
+	err := a.config.UseStore(ctx, func(ctx context.Context, store *checkpoint.Store) error {
+		return store.RecordLossCheck(ctx, c.recent, check)
 	})
+	if err != nil {
+		return err
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !verdict.NeedsSamples {
+		a.reading = c.reading
+		return nil
+	}
+	select {
+	case a.samplesDue <- c:
+	default: // An older request is waiting. The check after its samples asks again if necessary.
+	}
+	return nil
+}
+
+// maxReportedRuns is the number of holes that the checkpoint keeps.
+const maxReportedRuns = 20
+
+// ReportUnexplained records the messages that may be lost, and that the relay doesn't send again.
+func (a *Auditor) ReportUnexplained(ctx context.Context, verdict recovery.Verdict) error {
+	runs := verdict.Unexplained
+	for _, run := range runs[max(0, len(runs)-maxReportedRuns):] {
+		if err := a.storeHole(ctx, provenance.Hole{First: run.First, Last: run.Last}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (a *Auditor) readRecent(ctx context.Context) (record.Recent, error) {
 	var recent record.Recent
 	err := a.config.UseStore(ctx, func(ctx context.Context, store *checkpoint.Store) (err error) {
-		recent, err = store.ReadRecent(ctx, a.config.Client.MaxAge())
+		recent, err = store.ReadRecent(ctx, a.config.Client.MaxAge(), a.config.Client.TimeAway())
 		if err != nil || recent.Lost.IsEmpty() {
 			return err
 		}

@@ -114,7 +114,7 @@ func (a *Adoption) orderBackfill(ctx context.Context) error {
 	if err := a.note(ctx, func(r *provenance.Record, ctx context.Context) error { return r.NoteBackfillOrdered(ctx, true) }); err != nil {
 		return err
 	}
-	return a.conns.DB.Store.Renew(ctx, a.newCheckpoint())
+	return a.renew(ctx, a.newCheckpoint())
 }
 
 // beginAtSlot writes the checkpoint of a slot that this command has created, and records that older rows stay unpublished.
@@ -140,7 +140,7 @@ func (a *Adoption) beginAtSlot(ctx context.Context) error {
 	if err := provenance.NoteLeftOut(ctx, db.SQL, db.Table, true); err != nil {
 		return err
 	}
-	return db.Store.Renew(ctx, cp)
+	return a.renew(ctx, cp)
 }
 
 func (a *Adoption) createCheckpoint(ctx context.Context, cp record.Checkpoint) error {
@@ -182,5 +182,14 @@ func (a *Adoption) renewCheckpoint(ctx context.Context) error {
 		}
 	}
 	// awaitSilence has waited for the previous relay's last messages to arrive.
-	return e.DB.Store.Renew(ctx, recovery.AfterCleanStop(cp))
+	return a.renew(ctx, recovery.AfterCleanStop(cp))
+}
+
+// renew replaces the checkpoint. The database may come from a backup, and so may its list of recent messages.
+func (a *Adoption) renew(ctx context.Context, cp record.Checkpoint) error {
+	store := a.conns.DB.Store
+	if err := store.NoteRestored(ctx); err != nil {
+		return err
+	}
+	return store.Renew(ctx, cp)
 }

@@ -55,7 +55,7 @@ func commit(ctx context.Context, e *endpoints.Conns, p preparation, a acquisitio
 		Resending:           m.resending,
 		MayReuseSequences:   mayReuseSequences(e, a, m),
 		Facts:               m.facts,
-		FirstReading:        a.loss.reading,
+		FirstReading:        a.loss.finishedReading(),
 		Replacements:        m.replacements,
 		OnlyRecords:         !a.loss.isEmpty() || m.postponesRefill,
 		PostponesRefill:     m.postponesRefill,

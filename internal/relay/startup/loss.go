@@ -26,9 +26,19 @@ type loss struct {
 	// reading is the zero value if NATS hasn't answered in time.
 	reading sink.MissingSequences
 	verdict recovery.Verdict
+	// restoredUpTo is the value of record.Recent.RestoredUpTo on which the verdict rests.
+	restoredUpTo uint64
 }
 
 func (l loss) isEmpty() bool { return l.verdict.Lost.IsEmpty() }
+
+// finishedReading returns the reading, unless the session must repeat the loss check with samples.
+func (l loss) finishedReading() sink.MissingSequences {
+	if l.verdict.NeedsSamples {
+		return sink.MissingSequences{}
+	}
+	return l.reading
+}
 
 // withoutLostEnd returns the stream as if it ended before the lost messages at its end. Matching must not take those for consumed
 // events, or for another publisher's messages.
@@ -45,11 +55,11 @@ func findLoss(ctx context.Context, e *endpoints.Conns, past *Past, plan recovery
 	if usesAnyStream(e) {
 		return loss{}, nil
 	}
-	recent, err := e.DB.Store.ReadRecent(ctx, e.Client.MaxAge())
+	recent, err := e.DB.Store.ReadRecent(ctx, e.Client.MaxAge(), e.Client.TimeAway())
 	if err != nil {
 		return loss{}, err
 	}
-	var l loss
+	l := loss{restoredUpTo: recent.RestoredUpTo}
 	// Until the server's id is recorded, a purge can't be told from a restart's loss. An empty stream is quick to read.
 	needsServerID := recent.Server == "" && e.Stream.Last == 0
 	if plan.Rewind != nil || past.HasSeenLoss || needsServerID {
@@ -66,6 +76,9 @@ func findLoss(ctx context.Context, e *endpoints.Conns, past *Past, plan recovery
 		return loss{}, err
 	}
 	l.verdict = judgeMissing(recent, l.reading, plan, cp)
+	if err := newAuditor(e, cp).ReportUnexplained(ctx, l.verdict); err != nil {
+		return loss{}, err
+	}
 	if plan.Rewind == nil && l.isEmpty() {
 		return l, e.DB.Store.RecordLossCheck(ctx, recent, checkpoint.LossCheck{Server: l.verdict.Server, Deleted: l.verdict.Deleted})
 	}
@@ -116,6 +129,16 @@ func awaitCopiesBeforeRefill(ctx context.Context, e *endpoints.Conns, recent rec
 	return cmp.Or(awaitLateCopies(ctx, e, left), errclass.ErrRefillDue)
 }
 
+// beginRefillAtEnd is beginRefill for a stream that has kept its sequence. If matching has shown that the database was restored, it
+// only returns errclass.ErrRefillDue, so that the next start judges the missing messages again.
+func beginRefillAtEnd(ctx context.Context, e *endpoints.Conns, a acquisition) error {
+	recent, err := e.DB.Store.ReadRecent(ctx, 0, 0)
+	if err != nil || recent.RestoredUpTo != a.loss.restoredUpTo {
+		return cmp.Or(err, errclass.ErrRefillDue)
+	}
+	return beginRefill(ctx, e, a.checkpoint, a.loss.verdict, e.Stream.Last)
+}
+
 // beginRefill records the lost messages, moves the checkpoint to a sequence, and returns errclass.ErrRefillDue.
 func beginRefill(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint, verdict recovery.Verdict, sequence uint64) error {
 	store := e.DB.Store
@@ -137,7 +160,7 @@ const rewindPage = 256
 // refill can replace the rest: the list must cover all of it, and if any of those events is newly lost, it needs rows.
 func findRewind(ctx context.Context, e *endpoints.Conns, stream sink.Stream, cp record.Checkpoint) (*recovery.Rewind, error) {
 	store := e.DB.Store
-	recent, err := store.ReadRecent(ctx, 0)
+	recent, err := store.ReadRecent(ctx, 0, 0)
 	if err != nil {
 		return nil, err
 	}

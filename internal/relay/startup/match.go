@@ -54,7 +54,7 @@ func match(ctx context.Context, e *endpoints.Conns, p preparation, a acquisition
 		return matching{}, err
 	}
 	if !a.loss.isEmpty() && m.found.Proved == 0 {
-		return matching{}, beginRefill(ctx, e, a.checkpoint, a.loss.verdict, e.Stream.Last)
+		return matching{}, beginRefillAtEnd(ctx, e, a)
 	}
 	if !usesAnyStream(e) {
 		m.resending = describeResending(a, m, e.DB.Tables.Change().Events)

@@ -48,6 +48,12 @@ func retireLostSlot(ctx context.Context, e *endpoints.Conns, past *Past, p prepa
 	if err != nil {
 		return err
 	}
+	// A restart without the slot can be the only sign of a restore.
+	if lineage.mayBeRestored() {
+		if err := e.DB.Store.NoteRestored(ctx); err != nil {
+			return err
+		}
+	}
 	cp, err := rows.recordTail(ctx, plan.Checkpoint, lineage)
 	if err != nil {
 		return err

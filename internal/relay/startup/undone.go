@@ -1,6 +1,7 @@
 package startup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -135,7 +136,7 @@ func (l lineage) recordUndone(ctx context.Context, e *endpoints.Conns, messages 
 			return err
 		}
 	}
-	return facts.NoteUndoneUntil(ctx, e.Stream.Last)
+	return cmp.Or(e.DB.Store.NoteRestored(ctx), facts.NoteUndoneUntil(ctx, e.Stream.Last))
 }
 
 const idsPerLogLine = 100

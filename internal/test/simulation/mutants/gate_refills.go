@@ -25,7 +25,7 @@ var brokenRefills = []guardedFault{
 		guard{"internal/recovery", "TestJudgeMissing"},
 	},
 	{
-		fault{"refill: a deletion isn't remembered until the next restart", "internal/relay/audit/recent.go", "Deleted: verdict.Deleted, ", ""},
+		fault{"refill: a deletion isn't remembered until the next restart", "internal/relay/audit/recent.go", ", Deleted: verdict.Deleted}", "}"},
 		endToEnd("TestRemovedMessagesAreNotRefilled"),
 	},
 	{

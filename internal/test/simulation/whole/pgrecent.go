@@ -29,9 +29,10 @@ func (l recentList) clone() recentList {
 var recentStatements = []model{
 	{" as listed_sequences,", func(s *statementCall) [][]any {
 		l := s.recent
-		return [][]any{{int64(s.w.postgres.checkpoint.Sequence), l.server, l.listed.String(), l.deleted.String(), l.lost.String(), 0, 0}}
+		return [][]any{{int64(s.w.postgres.checkpoint.Sequence), l.server, l.listed.String(), l.deleted.String(), l.lost.String(), "{}", 0, 0, 0, 0}}
 	}},
 	{"select h.commit_lsn::text, h.ordinal, ", none}, // No relay has OUTBOX_CONFIRM_DELAY, so there are no older checkpoints.
+	{"set recorded_at = '-infinity'", none},
 	{" as recent_version from ", (*statementCall).listRecent},
 	{" as recent_ids", func(s *statementCall) [][]any {
 		ids := []string{}
