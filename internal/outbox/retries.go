@@ -26,10 +26,10 @@ type Failure struct {
 }
 
 // Due lists the failures whose time has come, at most limit, oldest first, behind the place after (zero
-// value: from the beginning), without followers, the ids in except, and rows that somebody has locked. It finds them by the
-// index on failed_at: the condition on that alone is repeated for it, with the shortest pause that any row can have.
-func (r Retries) Due(ctx context.Context, conn *pgx.Conn, t Table, after Failure, except []string, limit int) ([]Failure, error) {
-	args := pgx.NamedArgs{"backoff": r.Backoff, "attempts": r.Attempts, "except": except}
+// value: from the beginning), without followers. It finds them by the index on failed_at:
+// the condition on that alone is repeated for it, with the shortest pause that any row can have.
+func (r Retries) Due(ctx context.Context, conn *pgx.Conn, t Table, after Failure, limit int) ([]Failure, error) {
+	args := pgx.NamedArgs{"backoff": r.Backoff, "attempts": r.Attempts}
 	behind := ""
 	if after.ID != "" {
 		behind = fmt.Sprintf(" and (f.failed_at, %s) > (@at, %s)", t.order(), t.ordered("@after"))
@@ -40,10 +40,23 @@ func (r Retries) Due(ctx context.Context, conn *pgx.Conn, t Table, after Failure
 		where f.failed_at <= now() - @backoff::interval and %s = 'failed' and not %s%s
 			and f.retried_attempts < @attempts
 			and extract(epoch from now() - f.failed_at) >= extract(epoch from @backoff::interval) * 2 ^ least(f.retried_attempts, 100)
-			and f.id <> all (coalesce(@except::text[], '{}'))
-		order by f.failed_at, %s limit %d%s`, m.WithFailures(), m.State(), m.IsFollower(), behind, t.order(), limit, m.Lock("pending", "skip locked")), args)
+		order by f.failed_at, %s limit %d`, m.WithFailures(), m.State(), m.IsFollower(), behind, t.order(), limit), args)
 	due, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Failure])
 	return due, fault.Wrap(err, "look for parked rows of %s", t)
+}
+
+// SelectUnlocked returns the ids of those failures whose rows nobody has locked. The failures must be in the order of Due, and not empty.
+func (t Table) SelectUnlocked(ctx context.Context, conn *pgx.Conn, failures []Failure) ([]string, error) {
+	var ids []string
+	for _, failure := range failures {
+		ids = append(ids, failure.ID)
+	}
+	m := t.Mapping()
+	rows, _ := conn.Query(ctx, fmt.Sprintf(`select f.id from %s where f.failed_at between $1 and $2 and %s = 'failed' and f.id = any ($3::text[])
+		order by f.failed_at, %s%s`, m.WithFailures(), m.State(), t.order(), m.Lock("pending", "skip locked")),
+		failures[0].At, failures[len(failures)-1].At, ids)
+	unlocked, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	return unlocked, fault.Wrap(err, "look for parked rows of %s", t)
 }
 
 // Retry sets failed rows back to pending and asks the relay to publish them, at most 1000 at once. It

@@ -21,15 +21,17 @@ func (b *bundle) fail(id, ago string, retries int) {
 }
 
 // due walks through all failures that are due, a few a step.
-func (b *bundle) due(r outbox.Retries, limit int, except ...string) []string {
+func (b *bundle) due(r outbox.Retries, limit int) []string {
 	b.Helper()
 	ids := []string{}
 	for after := (outbox.Failure{}); ; {
-		due, err := r.Due(b.Context(), b.relay, b.table, after, except, limit)
+		due, err := r.Due(b.Context(), b.relay, b.table, after, limit)
 		b.must(err)
-		for _, failure := range due {
-			ids = append(ids, failure.ID)
-			after = failure
+		if len(due) > 0 {
+			unlocked, err := b.table.SelectUnlocked(b.Context(), b.relay, due)
+			b.must(err)
+			ids = append(ids, unlocked...)
+			after = due[len(due)-1]
 		}
 		if len(due) < limit {
 			return ids
@@ -61,7 +63,6 @@ func TestRetriesAreDue(t *testing.T) {
 	r := outbox.Retries{Attempts: 3, Backoff: time.Hour}
 	requireIDs(t, "all", b.due(r, 100), ids[5], ids[3], ids[1])
 	requireIDs(t, "one a step", b.due(r, 1), ids[5], ids[3], ids[1])
-	requireIDs(t, "without some", b.due(r, 2, ids[3], "x"), ids[5], ids[1])
 	requireIDs(t, "one attempt", b.due(outbox.Retries{Attempts: 1, Backoff: time.Hour}, 100), ids[1])
 	requireIDs(t, "half a year", b.due(outbox.Retries{Attempts: 100, Backoff: 180 * 24 * time.Hour}, 100))
 	b.exec(`update events set retried_attempts = 2000000000 where id = $1`, ids[6])

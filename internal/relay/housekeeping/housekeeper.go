@@ -22,8 +22,11 @@ const (
 	// removeStep is how many rows one retention statement examines. It is small, since the application may have to wait for
 	// these rows' locks.
 	removeStep = 200
-	// retryStep is how many failed rows one call of stepRetries examines.
-	retryStep = 100
+	// retryStep is how many failed rows one call of stepRetries reads whole. It lists up to retryListStep ids to find them.
+	retryStep     = 100
+	retryListStep = 1000
+	// listShare replaces restShare after a step that has only listed postponed rows.
+	listShare = 20
 	// restShare is the pause after each batch of rows, as a multiple of the time that the batch took. So housekeeping is busy
 	// at most a fifth of the time.
 	restShare = 4
@@ -37,9 +40,8 @@ const (
 	// fewKeptRows is the number of kept rows up to which a pass is too cheap to need maxIdlePause.
 	fewKeptRows = 2 * removeStep
 	// unfitPause is how long automatic retries ignore a failed row after finding that it still can't be published. This saves
-	// reading the row's whole payload at every scan. At most maxUnfit rows are ignored at a time.
+	// reading the row's whole payload at every scan.
 	unfitPause = 10 * time.Minute
-	maxUnfit   = 10_000
 	// logInterval is the minimum time between two log lines about removed rows.
 	logInterval = 10 * time.Minute
 	// refreshLimit is the timeout for reading the stream's size limits.
@@ -126,7 +128,7 @@ type Config struct {
 // NewHousekeeper returns the housekeeper of a session. The caller runs its Jobs, and then closes it.
 func NewHousekeeper(c Config) *Housekeeper {
 	h := &Housekeeper{config: c, report: c.Report, tables: c.Tables, limits: c.Limits, retention: newRetention(c.Tables),
-		recorderIdle: c.RecorderIdle, streaming: c.IsStreaming, retries: retries{unfit: map[unfit]time.Time{}}}
+		recorderIdle: c.RecorderIdle, streaming: c.IsStreaming, retries: retries{postponed: map[uint64]struct{}{}}}
 	if c.Retention > 0 {
 		h.chores = append(h.chores, &chore{name: "retention", do: h.stepRetention})
 	}

@@ -473,11 +473,31 @@ func TestAutomaticRetries(t *testing.T) {
 	// The limit is raised: what did not fit is looked at again after a while.
 	h.limits.tooLarge = map[string]bool{}
 	h.do("retries")
-	h.retries.unfit[unfit{0, ids[4]}] = time.Now().Add(-unfitPause - time.Second)
+	h.retries.recheckAt = time.Now()
 	h.do("retries") // forgets it at its end
 	h.do("retries")
 	if got, want := state(), "failed 2, failed 0, pending 3, failed 3, pending 1, pending 0"; got != want {
 		t.Errorf("%s, want %s", got, want)
+	}
+}
+
+func TestUnfitRowsAreReadOnce(t *testing.T) {
+	t.Parallel()
+	h := newHouse(t, Config{Retries: outbox.Retries{Attempts: 1, Backoff: time.Minute}})
+	ids := h.insert(retryListStep + 2)
+	h.failed("1 h", 0, ids[1:]...)
+	for _, id := range ids[1:] {
+		h.limits.tooLarge[id] = true
+	}
+	scan := func() {
+		for h.do("retries") != passPause(time.Minute, maxPause) {
+		}
+	}
+	scan()
+	h.failed("2 min", 0, ids[0])
+	scan()
+	if len(h.limits.looked) != len(ids) || h.count(`events where status = 'pending'`) != 1 {
+		t.Errorf("%d reads of %d rows, and %d are retried", len(h.limits.looked), len(ids), h.count(`events where status = 'pending'`))
 	}
 }
 

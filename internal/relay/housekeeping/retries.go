@@ -3,7 +3,7 @@ package housekeeping
 import (
 	"context"
 	"fmt"
-	"maps"
+	"hash/maphash"
 	"time"
 
 	"outbox-relay/internal/outbox"
@@ -17,65 +17,77 @@ type retries struct {
 	table int
 	// place is the last failed row that this scan has examined. It is zero at the start of a table.
 	place outbox.Failure
-	// unfit maps each failed row that still can't be published to the time of its last check.
-	unfit map[unfit]time.Time
+	// postponed has a hash for each failed row that still can't be published. So a row costs little memory, and needs no limit.
+	postponed map[uint64]struct{}
+	// recheckAt is when the postponed rows are read again. It is zero until a scan has ended with some.
+	recheckAt time.Time
 }
 
-// unfit identifies a failed row that is excluded from automatic retries for a while.
-type unfit struct {
-	// table is an index in Housekeeper.tables.
-	table int
-	id    string
-}
+// rowSeed is the seed of the hashes in retries.postponed.
+var rowSeed = maphash.MakeSeed()
+
+// hashRow returns the hash of a row of the current table.
+func (r *retries) hashRow(id string) uint64 { return maphash.String(rowSeed, id) + uint64(r.table) }
 
 // stepRetries reads the next batch of failed rows that are due for a retry. It retries those that can be published now.
 func (h *Housekeeper) stepRetries(ctx context.Context) (time.Duration, error) {
 	began := time.Now()
-	due, err := h.config.Retries.Due(ctx, h.conn, h.retryTable(), h.retries.place, h.postponedIDs(), retryStep)
+	due, err := h.config.Retries.Due(ctx, h.conn, h.retryTable(), h.retries.place, retryListStep)
+	unread := h.retries.takeUnread(due)
 	var ids []string
 	if err == nil {
-		ids, err = h.selectPublishable(ctx, due)
+		ids, err = h.selectPublishable(ctx, unread)
 	}
 	if err == nil {
 		err = h.requestRetry(ctx, ids)
 	}
-	if err != nil {
+	switch {
+	case err != nil, len(due) < retryListStep && len(unread) < retryStep:
 		return h.nextRetryTable(), err
+	case len(unread) == 0:
+		return listShare * time.Since(began), nil
 	}
-	if len(due) == retryStep {
-		h.retries.place = due[len(due)-1]
-		return restShare * time.Since(began), nil
+	return restShare * time.Since(began), nil
+}
+
+// takeUnread returns the first retryStep failures that aren't postponed, and moves the scan's place past them.
+func (r *retries) takeUnread(due []outbox.Failure) (unread []outbox.Failure) {
+	for _, failure := range due {
+		if len(unread) == retryStep {
+			break
+		}
+		r.place = failure
+		if _, isPostponed := r.postponed[r.hashRow(failure.ID)]; !isPostponed {
+			unread = append(unread, failure)
+		}
 	}
-	maps.DeleteFunc(h.retries.unfit, func(_ unfit, seen time.Time) bool { return time.Since(seen) > unfitPause })
-	return h.nextRetryTable(), nil
+	return unread
 }
 
 // nextRetryTable moves on to the next table, and returns how long to wait before scanning it. The wait is 0 unless the scan
 // starts over at the first table.
 func (h *Housekeeper) nextRetryTable() time.Duration {
-	h.retries.table = (h.retries.table + 1) % len(h.tables)
-	h.retries.place = outbox.Failure{}
-	if h.retries.table != 0 {
+	r := &h.retries
+	r.table = (r.table + 1) % len(h.tables)
+	r.place = outbox.Failure{}
+	switch {
+	case r.table != 0:
 		return 0
+	case len(r.postponed) == 0:
+	case r.recheckAt.IsZero():
+		r.recheckAt = time.Now().Add(unfitPause)
+	case time.Now().After(r.recheckAt):
+		r.postponed = map[uint64]struct{}{}
+		r.recheckAt = time.Time{}
 	}
 	return passPause(h.config.Retries.Backoff, maxPause)
-}
-
-// postponedIDs returns the ids of the table's rows that can't be published yet.
-func (h *Housekeeper) postponedIDs() (ids []string) {
-	for row := range h.retries.unfit {
-		if row.table == h.retries.table {
-			ids = append(ids, row.id)
-		}
-	}
-	return ids
 }
 
 // retryTable returns the table whose failed rows are being retried.
 func (h *Housekeeper) retryTable() outbox.Table { return h.tables[h.retries.table] }
 
-// selectPublishable returns the ids of the failed rows that could be published now. It excludes the others from retries for a
-// while. It reads one row at a time, since a failed event's payload may be very large.
+// selectPublishable returns the ids of the failed rows that could be published now, and aren't locked. It postpones those that
+// don't fit. It reads one row at a time, since a failed event's payload may be very large.
 func (h *Housekeeper) selectPublishable(ctx context.Context, due []outbox.Failure) ([]string, error) {
 	if len(due) == 0 {
 		return nil, nil
@@ -85,7 +97,7 @@ func (h *Housekeeper) selectPublishable(ctx context.Context, due []outbox.Failur
 	if err := h.limits.Refresh(asking); err != nil {
 		return nil, fmt.Errorf("read the size limits of messages: %w", err)
 	}
-	var ids []string
+	var fitting []outbox.Failure
 	for _, failure := range due {
 		rows, err := h.retryTable().WithMaxBytes(h.limits.LargestEvent()).Rows(ctx, h.conn, []string{failure.ID})
 		if err != nil {
@@ -95,19 +107,20 @@ func (h *Housekeeper) selectPublishable(ctx context.Context, due []outbox.Failur
 		case row == nil:
 			// The row has been deleted.
 		case row.Unprintable == "" && h.limits.Fits(&row.Event) == nil:
-			ids = append(ids, failure.ID)
+			fitting = append(fitting, failure)
 		default:
 			h.postponeRetry(failure.ID)
 		}
 	}
-	return ids, nil
+	if len(fitting) == 0 {
+		return nil, nil
+	}
+	return h.retryTable().SelectUnlocked(ctx, h.conn, fitting)
 }
 
-// postponeRetry excludes a failed row from retries for unfitPause.
+// postponeRetry excludes a failed row from retries for about unfitPause.
 func (h *Housekeeper) postponeRetry(id string) {
-	if len(h.retries.unfit) < maxUnfit {
-		h.retries.unfit[unfit{h.retries.table, id}] = time.Now()
-	}
+	h.retries.postponed[h.retries.hashRow(id)] = struct{}{}
 }
 
 // postponeRefused excludes failed rows from retries for unfitPause, because Postgres refuses to change them.
