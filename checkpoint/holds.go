@@ -3,20 +3,19 @@ package checkpoint
 // This file has the statements on outbox_relay_holds. record.HoldEntry explains the terms.
 //
 // The rows of the outbox decide whether an entry still counts, since operators retry and delete rows without touching this table.
+// An entry has a commit_lsn if and only if its event is an unpublished follower. The value is 0/0 unless AddFollowers has written it.
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/event"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
 )
@@ -25,21 +24,26 @@ import (
 const appendToHolds = `,
 	appended as (insert into {holds} as h (outbox, id, aggregate, place, commit_lsn, ordinal)
 		select distinct on (u.outbox, u.id) u.outbox, u.id, u.aggregate,
-			u.number + coalesce((select max(place) from {holds} where outbox = u.outbox::regclass and aggregate = u.aggregate), 0),
-			nullif(u.commit_lsn, '0/0'), nullif(u.ordinal, 0)
-		from advanced, unnest(@hold_outboxes::oid[], @hold_ids::text[], @hold_aggregates::bigint[], @hold_commits::text[]::pg_lsn[], @hold_ordinals::bigint[])
+			u.number + greatest((select max(place) from {holds} where outbox = u.outbox::regclass and aggregate = u.aggregate), 0),
+			nullif(u.commit_lsn, '')::pg_lsn, nullif(u.ordinal, 0)
+		from advanced, unnest(@hold_outboxes::oid[], @hold_ids::text[], @hold_aggregates::bigint[], @hold_commits::text[], @hold_ordinals::bigint[])
 			with ordinality as u(outbox, id, aggregate, commit_lsn, ordinal, number)
 		order by u.outbox, u.id, u.number on conflict (outbox, id) `
 
-// keepPlace lets an event that is parked again keep its place, unless its row has been given another aggregate.
-const keepPlace = `do update set aggregate = excluded.aggregate, place = excluded.place where h.aggregate <> excluded.aggregate)`
+// keepPlace lets an event that is parked again keep its place, unless its row has been given another aggregate. The event may
+// have become a follower, or have ceased to be one.
+const keepPlace = `do update set aggregate = excluded.aggregate,
+			place = case when h.aggregate = excluded.aggregate then h.place else excluded.place end,
+			commit_lsn = case when excluded.commit_lsn is not null then coalesce(h.commit_lsn, excluded.commit_lsn) end
+		where h.aggregate <> excluded.aggregate or (h.commit_lsn is null) <> (excluded.commit_lsn is null))`
 
 // addHolds makes the statement list the parked events that hold or follow.
 func (q *statement) addHolds(items []tracker.Item) {
 	var entries []record.HoldEntry
 	for _, item := range items {
 		if item.Outcome == tracker.Parked && item.Rejected.Hold != nil {
-			entries = append(entries, record.HoldEntry{Aggregate: *item.Rejected.Hold, ID: string(item.ID)})
+			isFollower := fault.ParkedAsFollower.Begins(item.Rejected.Reason)
+			entries = append(entries, record.HoldEntry{Aggregate: *item.Rejected.Hold, ID: string(item.ID), IsFollower: isFollower})
 		}
 	}
 	if len(entries) > 0 {
@@ -48,7 +52,9 @@ func (q *statement) addHolds(items []tracker.Item) {
 	}
 }
 
+// makeHoldArguments returns the arguments of a statement that changes holds.
 func (s *Store) makeHoldArguments(entries []record.HoldEntry) pgx.NamedArgs {
+	s.hasNoHolds = false
 	var outboxes []uint32
 	var ids, commits []string
 	var aggregates []int64
@@ -58,7 +64,11 @@ func (s *Store) makeHoldArguments(entries []record.HoldEntry) pgx.NamedArgs {
 		outboxes = append(outboxes, entry.Aggregate.Table)
 		ids = append(ids, ownID)
 		aggregates = append(aggregates, entry.Aggregate.Digest)
-		commits = append(commits, entry.Position.Commit.String())
+		commit := ""
+		if entry.IsFollower {
+			commit = entry.Position.Commit.String()
+		}
+		commits = append(commits, commit)
 		ordinals = append(ordinals, entry.Position.Ordinal)
 	}
 	return pgx.NamedArgs{"hold_outboxes": outboxes, "hold_ids": ids, "hold_aggregates": aggregates, "hold_commits": commits, "hold_ordinals": ordinals}
@@ -70,15 +80,37 @@ func (s *Store) AddFollowers(ctx context.Context, followers []record.HoldEntry) 
 	return s.changeHolds(ctx, appendToHolds+`do nothing returning outbox, id)`, "appended", followers)
 }
 
-// removeFromHolds deletes entries. It keeps those of followers that the checkpoint hasn't reached, since matching needs them after
-// a crash. A position before the confirmed LSN or beyond the end of WAL is from another slot or cluster.
+// prependToHolds adds entries before all those that appendToHolds has added, which have positive places. An entry goes right before
+// the next one of the list that has a negative place already. Without such a one, it goes after all negative places, and leaves room.
+const prependToHolds = `,
+	prepended as (insert into {holds} (outbox, id, aggregate, place)
+		select outbox, id, aggregate, coalesce(number + next_offset, (number << 20) + coalesce(
+				(select max(place) from {holds} where outbox = listed.outbox::regclass and aggregate = listed.aggregate and place < 0), -1::bigint << 62))
+		from (select u.*, h.place, min(h.place - u.number) filter (where h.place < 0) over (
+					partition by u.outbox, u.aggregate order by u.number desc) as next_offset
+				from advanced, unnest(@hold_outboxes::oid[], @hold_ids::text[], @hold_aggregates::bigint[]) with ordinality as u(outbox, id, aggregate, number)
+					left join lateral (select place from {holds} where outbox = u.outbox::regclass and id = u.id offset 0) as h on true) as listed
+		where place is null on conflict (outbox, id) do nothing returning outbox, id)`
+
+// AddRetried gives an entry to each retried event that has none, and returns their ids. Such an event was parked before its
+// aggregate had a hold, so it goes before the events that have joined since. The events must be in their rows' order.
+func (s *Store) AddRetried(ctx context.Context, retried []record.HoldEntry) (added []string, _ error) {
+	return s.changeHolds(ctx, prependToHolds, "prepended", retried)
+}
+
+// isReached is the condition that the checkpoint has reached the event of entry h. Until then, matching needs a follower's position
+// after a crash. A position before the confirmed LSN or beyond the end of WAL is from another slot or cluster.
+var isReached = `(select (h.commit_lsn, h.ordinal) > (c.commit_lsn, c.ordinal)
+				and h.commit_lsn between c.confirmed_lsn and pg_catalog.pg_current_wal_insert_lsn()
+			from (select * from {checkpoints}` + postgres.WhereSlot("@slot") + `) as c) is not true`
+
+// removeFromHolds deletes the entries that the checkpoint has reached.
 var removeFromHolds = `,
 	removed as (delete from {holds} where ctid = any (array(select h.ctid
-			from advanced, (select * from {checkpoints}` + postgres.WhereSlot("@slot") + `) as c,
+			from advanced,
 				unnest(@hold_outboxes::oid[], @hold_ids::text[]) as u(outbox, id),
 				lateral (select ctid, * from {holds} where outbox = u.outbox::regclass and id = u.id offset 0) as h
-			where ((h.commit_lsn, h.ordinal) > (c.commit_lsn, c.ordinal)
-				and h.commit_lsn between c.confirmed_lsn and pg_catalog.pg_current_wal_insert_lsn()) is not true))
+			where ` + isReached + `))
 		returning outbox, id)`
 
 // changeHolds runs a statement on the entries, if this relay still owns the checkpoint. It returns the ids from the
@@ -122,7 +154,8 @@ func (s *Store) ListHeldAggregates(ctx context.Context) ([]event.Aggregate, erro
 // ReadHolds returns the holds for a session that begins after the given position.
 func (s *Store) ReadHolds(ctx context.Context, after event.Position) (holds record.Holds, err error) {
 	holds.Aggregates, err = s.ListHeldAggregates(ctx)
-	if err != nil || len(holds.Aggregates) == 0 {
+	s.hasNoHolds = err == nil && len(holds.Aggregates) == 0
+	if err != nil || s.hasNoHolds {
 		return holds, err
 	}
 	rows, _ := s.conn.Query(ctx, s.sql(`select outbox::oid, id, commit_lsn::text as listed_commit from {holds}
@@ -153,24 +186,32 @@ func (s *Store) readEntries(ctx context.Context, limits map[event.Aggregate]int)
 		from unnest($1::oid[], $2::bigint[], $3::int[]) as u(outbox, aggregate, wanted),
 			lateral (select id, place from {holds} where outbox = u.outbox::regclass and aggregate = u.aggregate order by place, id limit u.wanted) as h
 		order by h.place, h.id`), outboxes, digests, counts)
+	entries, err := s.collectEntries(rows)
+	if err != nil {
+		return nil, err
+	}
+	return entries, s.addStates(ctx, entries)
+}
+
+// collectEntries reads entries from the columns outbox, aggregate and id.
+func (s *Store) collectEntries(rows pgx.Rows) ([]record.HoldEntry, error) {
 	tables := s.indexTables()
-	var ids []string
 	entries, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (entry record.HoldEntry, _ error) {
 		if err := row.Scan(&entry.Aggregate.Table, &entry.Aggregate.Digest, &entry.ID); err != nil {
 			return entry, err
 		}
 		entry.ID = tables[entry.Aggregate.Table].Naming.Name(entry.ID)
-		ids = append(ids, entry.ID)
 		return entry, nil
 	})
-	if err != nil {
-		return nil, s.explain("read the holds of the", err)
+	return entries, s.explain("read the holds of the", err)
+}
+
+func listIDs(entries []record.HoldEntry) []string {
+	ids := make([]string, len(entries))
+	for i, entry := range entries {
+		ids[i] = entry.ID
 	}
-	states, err := s.ReadHoldStates(ctx, ids)
-	for i := range entries {
-		entries[i].State = states[entries[i].ID]
-	}
-	return entries, err
+	return ids
 }
 
 // HoldsPage is how many aggregates one call of FindUnblocked should get, and how many finished entries one statement removes.
@@ -178,11 +219,18 @@ const HoldsPage = 1000
 
 // TrimHolds returns the first entries of the aggregates' holds, up to the number that limits has for each. It deletes the finished
 // entries that it meets. An aggregate whose hold is empty then is missing from the result.
-func (s *Store) TrimHolds(ctx context.Context, limits map[event.Aggregate]int) (map[event.Aggregate][]record.HoldEntry, error) {
+//
+// Before it deletes the entries of followers whose rows were deleted unpublished, it passes their ids to reportLost.
+func (s *Store) TrimHolds(
+	ctx context.Context, limits map[event.Aggregate]int, reportLost func(ids []string) error,
+) (map[event.Aggregate][]record.HoldEntry, error) {
 	holds := map[event.Aggregate][]record.HoldEntry{}
 	for wanted := limits; len(wanted) > 0; {
 		entries, err := s.readEntries(ctx, wanted)
 		if err != nil {
+			return nil, err
+		}
+		if err := s.findLostAmong(ctx, entries, reportLost); err != nil {
 			return nil, err
 		}
 		removed, err := s.removeFinished(ctx, entries)
@@ -207,7 +255,7 @@ func (s *Store) TrimHolds(ctx context.Context, limits map[event.Aggregate]int) (
 
 // removeFinished deletes the finished ones among the entries, and returns the ids that it has deleted.
 func (s *Store) removeFinished(ctx context.Context, entries []record.HoldEntry) (map[string]bool, error) {
-	finished := slices.DeleteFunc(slices.Clone(entries), func(entry record.HoldEntry) bool { return entry.State != record.Finished })
+	finished := slices.DeleteFunc(slices.Clone(entries), func(entry record.HoldEntry) bool { return !entry.State.IsOver() })
 	if len(finished) == 0 {
 		return nil, nil
 	}
@@ -239,62 +287,4 @@ func (s *Store) FindUnblocked(ctx context.Context, aggregates []event.Aggregate)
 		}
 	}
 	return unblocked, nil
-}
-
-// ReadHoldStates returns the state of the row of each id. An outcome that waits among the leftovers counts as written.
-func (s *Store) ReadHoldStates(ctx context.Context, ids []string) (map[string]record.HoldState, error) {
-	states := map[string]record.HoldState{}
-	if len(ids) == 0 {
-		return states, nil
-	}
-	for _, part := range s.table.Parts(ids) {
-		if err := s.readTableHoldStates(ctx, part, states); err != nil {
-			return nil, err
-		}
-	}
-	rows, _ := s.conn.Query(ctx, s.sql(`select id, outcome from {leftovers} where slot = $1 and id = any ($2::text[]) and waiting`), s.table.Slot, ids)
-	var id, outcome string
-	_, err := pgx.ForEachRow(rows, []any{&id, &outcome}, func() error {
-		// While a follower's mark "failed" is in the leftovers, it isn't published: that mark would overwrite "published".
-		states[id] = min(states[id], record.Blocking)
-		if outcome == "published" {
-			states[id] = record.Finished
-		}
-		return nil
-	})
-	return states, s.explain("read the leftovers of the", err)
-}
-
-// unreadablePause is how long one of several tables is left alone after a failed read, since each attempt may wait for a lock.
-const unreadablePause = 3 * time.Second
-
-// readTableHoldStates adds the states of one table's rows. If one of several tables can't be read, its rows count as blocking.
-func (s *Store) readTableHoldStates(ctx context.Context, part outbox.Part, states map[string]record.HoldState) error {
-	table := part.Table
-	var ids []string
-	for _, id := range part.IDs {
-		ids = append(ids, part.Known(id))
-		states[part.Known(id)] = record.Blocking
-	}
-	if time.Since(s.unreadableAt[table.Layout.OID]) < unreadablePause {
-		return nil
-	}
-	rows, err := s.table.RowStates(ctx, s.conn, ids)
-	_, isRefused := errors.AsType[*pgconn.PgError](err)
-	if isRefused && s.table.Several() && !s.conn.IsClosed() {
-		s.unreadableAt[table.Layout.OID] = time.Now()
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	for _, id := range ids {
-		switch row := rows[id]; {
-		case row.IsFollower:
-			states[id] = record.Following
-		case row.Status != "pending" && row.Status != "failed":
-			states[id] = record.Finished
-		}
-	}
-	return nil
 }

@@ -16,7 +16,7 @@ func TestWholeStatement(t *testing.T) {
 	store := NewStore(nil, outbox.Table{Schema: "public", Name: "events", Slot: "slot", Mode: outbox.Mark})
 	store.version = "(0,1)"
 	all, err := store.advancing(t.Context(), Advance{Sequence: 1, Keep: KeepOlder{Delay: time.Hour}}, Outcomes{Items: []tracker.Item{
-		{ID: []byte("a"), Outcome: tracker.Stored}, {ID: []byte("b"), Outcome: tracker.Parked, Rejected: &tracker.Rejected{}}}})
+		{ID: []byte("a"), XID: 1, Outcome: tracker.Stored}, {ID: []byte("b"), Outcome: tracker.Parked, Rejected: &tracker.Rejected{}}}})
 	if err != nil {
 		t.Fatal(err)
 	}

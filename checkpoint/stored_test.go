@@ -60,7 +60,8 @@ func TestRoleWithColumnPrivileges(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	role := b.text(`select quote_ident(current_database() || '_columns')`)
-	b.exec(fmt.Sprintf(`create role %[1]s; grant all on outbox_relay_checkpoints, outbox_relay_leftovers, outbox_relay_recent to %[1]s;
+	b.exec(fmt.Sprintf(`create role %[1]s; grant all on outbox_relay_checkpoints, outbox_relay_leftovers, outbox_relay_recent,
+		outbox_relay_holds to %[1]s;
 		grant select (id, status), update (status, published_at) on events to %[1]s`, role))
 	_, conn := b.begun("relay")
 	_, err := conn.Exec(t.Context(), `set role `+role)

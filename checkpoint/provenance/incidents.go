@@ -30,6 +30,8 @@ const (
 	VanishedRows GapKind = "vanished_rows"
 	// LostEvents is for messages that the stream has lost, and that a refill couldn't send again. Its examples are ids.
 	LostEvents GapKind = "lost_events"
+	// LostFollowers is for followers whose rows were deleted before they were published. Its examples are ids.
+	LostFollowers GapKind = "lost_followers"
 	// UntrackedRows is for UnreadInserts whose ids were too many to keep. Its examples are tables.
 	UntrackedRows GapKind = "untracked_rows"
 )

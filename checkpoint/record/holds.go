@@ -13,6 +13,8 @@ import (
 type HoldEntry struct {
 	Aggregate event.Aggregate
 	ID        string
+	// IsFollower is true if the event is parked only because of an earlier one. It is set only when the entry is written.
+	IsFollower bool
 	// Position is set only for a follower that is listed before the checkpoint reaches it.
 	Position event.Position
 	// State is set only when the entry is read.
@@ -23,13 +25,18 @@ type HoldEntry struct {
 type HoldState uint8
 
 const (
-	// Finished means that the row is published, cancelled or deleted. Later events don't wait for it.
-	Finished HoldState = iota
+	// Deleted means that the row is gone.
+	Deleted HoldState = iota
+	// Finished means that the row is published or cancelled.
+	Finished
 	// Blocking means that the row is pending, or is parked because of a fault of its own. Later events wait for it.
 	Blocking
 	// Following means that the row is parked only because of an earlier event. It is published once it is the first of its hold.
 	Following
 )
+
+// IsOver reports whether later events no longer wait for the row.
+func (s HoldState) IsOver() bool { return s == Deleted || s == Finished }
 
 // Holds is what a session needs to know about the holds at its start.
 type Holds struct {

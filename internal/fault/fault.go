@@ -87,7 +87,7 @@ const (
 	// AvoidPooler is for errors that a session shared with other clients causes.
 	AvoidPooler = "is OUTBOX_POSTGRES_URL that of a connection pooler? The relay needs the server itself"
 	// GrantCatalog is for a withheld table, view or function of pg_catalog.
-	GrantCatalog = "as a superuser, grant this role that object. `outbox-relay doctor` prints the grant for a catalog"
+	GrantCatalog = "as a superuser, grant this role that object. `outbox-relay doctor` prints the grant if the relay needs it"
 	// RestartRepeats ends the remedy for an event that waits for its stream.
 	RestartRepeats = "a restart repeats the events that have overtaken the waiting one"
 	// AwaitLockHolder is for a locked table. Ending the transaction could roll back a migration.

@@ -56,3 +56,19 @@ func checkReadable(ctx context.Context, conn *pgx.Conn, catalogs []string) error
 	return &fault.Error{What: "role " + postgres.Name(role) + " may not read " + names + ", which the relay needs",
 		Remedy: "as a superuser, run this in the relay's database: " + grant, SQL: grant}
 }
+
+// CheckLogicalMessages returns a fault if the role may not write logical messages. The function's signature depends on the version
+// of Postgres.
+func CheckLogicalMessages(ctx context.Context, conn *pgx.Conn) error {
+	var role string
+	var denied []string
+	err := conn.QueryRow(ctx, `select current_user, array(select 'pg_catalog.' || oid::regprocedure::text from pg_catalog.pg_proc
+		where proname = 'pg_logical_emit_message' and pronamespace = 'pg_catalog'::regnamespace and proargtypes[2] = 'text'::regtype
+			and not pg_catalog.has_function_privilege(oid, 'execute'))`).Scan(&role, &denied)
+	if err != nil || len(denied) == 0 {
+		return fault.Wrap(err, "read the privilege to write logical messages")
+	}
+	grant := "GRANT EXECUTE ON FUNCTION " + strings.Join(denied, ", ") + " TO " + postgres.Quote(role)
+	return &fault.Error{What: "role " + postgres.Name(role) + " may not call pg_logical_emit_message, which the relay needs to release followers and to sweep",
+		Remedy: "as a superuser, run this in the relay's database: " + grant, SQL: grant}
+}

@@ -72,6 +72,11 @@ func (a Admin) Verify(ctx context.Context, v Verify) error {
 	}
 	a.changesEvents = v.Repair
 	return a.use(ctx, verify.Settings(), func(conn *pgx.Conn) error {
+		if v.AcceptGaps {
+			if err := a.reportLostFollowers(ctx, conn, v.DryRun); err != nil {
+				return err
+			}
+		}
 		if a.usesAnyStream() {
 			return a.acceptLosses(ctx, conn, v)
 		}

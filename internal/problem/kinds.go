@@ -176,6 +176,10 @@ var (
 		Ended:          "the rows of all tables can be read again",
 		Remedy:         "if the table is locked, " + fault.AwaitLockHolder + "; otherwise run `outbox-relay doctor`",
 		RemedyInDoctor: "if the table is locked, " + fault.AwaitLockHolder + "; otherwise " + seeOtherChecks})
+	ReleaseRefused = declare(Kind{Name: "release_refused", Effect: DelaysTable, Lapses: true,
+		Message: "the relay can't write a logical message, so it can't release followers", Ended: "the relay can release followers again",
+		Remedy:         "`outbox-relay doctor` prints the grant if one is missing. Other aggregates continue, and the relay tries again every 5 s",
+		RemedyInDoctor: "other aggregates continue, and the relay tries again every 5 s; " + seeOtherChecks})
 	EventsDeferred = declare(Kind{Name: "events_deferred", Effect: DelaysTable,
 		Message: "deferred events of outbox_emit can't be published yet", Ended: "no more deferred events that can't be published",
 		Remedy: "the relay tries again every 5 s; `outbox-relay doctor` lists missing privileges"})

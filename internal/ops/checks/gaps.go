@@ -20,6 +20,7 @@ var gapChecks = []*Check{
 		provenance.LostMessages:    describeLostMessages,
 		provenance.MissingMessages: describeHole,
 		provenance.LostEvents:      describeLostEvents,
+		provenance.LostFollowers:   describeLostFollowers,
 		provenance.MissedRows:      describeMissedRows,
 		provenance.ReturnedTable:   describeReturnedTable,
 		provenance.UnreadWAL:       describeUnreadWAL,
@@ -80,6 +81,12 @@ func describeLostEvents(gap provenance.Gap, _ facts.Settings) *fault.Error {
 		describeIncident(gap, "ids"),
 		Remedy: "nothing is needed for an event that you have erased. Otherwise write it again; or, if its row is still there, send it as it is now " +
 			"with `outbox-relay replay --id ID` as the table's owner. The relay's log has all ids. Then " + acceptGaps}
+}
+
+func describeLostFollowers(gap provenance.Gap, _ facts.Settings) *fault.Error {
+	return &fault.Error{What: "events are lost: their rows were deleted while they waited behind a parked event" + describeIncident(gap, "ids"),
+		Remedy: "nothing is needed for events that you have erased. Otherwise write them again, and make your cleanup leave parked rows alone. " +
+			"The relay's log has all ids. Then " + acceptGaps}
 }
 
 func describeHole(gap provenance.Gap, s facts.Settings) *fault.Error {

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/ops/facts"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
@@ -17,6 +18,7 @@ import (
 
 var tableChecks = []*Check{
 	{Name: "privileges", needs: []string{"primary"}, judge: judgePrivileges},
+	{Name: "logical_messages", needs: []string{"primary"}, judge: judgeLogicalMessages},
 	{Name: "table", needs: []string{"privileges"}, judge: judgeColumns},
 	{Name: "migrations", needs: []string{"row_security"}, judge: judgeMigrations},
 	{Name: "partition_key", needs: []string{"migrations"}, judge: askTable(outbox.Table.CheckPartitionKey, "it names no column that the relay updates")},
@@ -58,6 +60,13 @@ func judgePrivileges(ctx context.Context, f *facts.Set) (Result, error) {
 	})
 	result.isPassable = !isSchemaClosed
 	return result, err
+}
+
+func judgeLogicalMessages(ctx context.Context, f *facts.Set) (Result, error) {
+	if table := f.Settings.Relay.Table; table.Mode == outbox.Keep && !table.Columns.FollowsRows {
+		return pass("publishing needs none with OUTBOX_AFTER_PUBLISH=keep"), nil
+	}
+	return sortError(f.Query(ctx, inspect.CheckLogicalMessages), "the role may write them")
 }
 
 func reportMissingGrants(ctx context.Context, f *facts.Set, grants []string) Result {

@@ -97,7 +97,7 @@ func (h *holds) noteRejected(ctx context.Context, index uint64, e *event.Event, 
 	id := string(e.ID)
 	if !fault.ParkedAsFollower.Begins(reason) {
 		states, err := h.list.ReadStates(ctx, []string{id})
-		if err != nil || states[id] == record.Finished {
+		if err != nil || states[id].IsOver() {
 			return err
 		}
 	}

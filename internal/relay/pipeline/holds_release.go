@@ -3,6 +3,7 @@ package pipeline
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/event"
+	"outbox-relay/internal/relay/errclass"
 )
 
 const (
@@ -34,7 +36,10 @@ func (p *Pipeline) ReleaseFollowers(ctx context.Context) (pause time.Duration, _
 			return 0, nil
 		}
 		aggregates := slices.SortedFunc(maps.Keys(unblocked), compareAggregates)
-		if err := p.releaseInOrder(ctx, aggregates); err != nil {
+		switch err := p.releaseInOrder(ctx, aggregates); {
+		case errors.Is(err, errclass.ErrReleaseRefused):
+			return pause, nil
+		case err != nil:
 			return 0, err
 		}
 		before := unblocked

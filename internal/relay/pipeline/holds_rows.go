@@ -3,6 +3,7 @@ package pipeline
 import (
 	"slices"
 
+	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/outbox/mapping"
 )
@@ -19,6 +20,11 @@ type pageHold struct {
 // after them.
 func (h *holds) beginPage(rows []*mapping.Row) error {
 	clear(h.page)
+	if h.publisher.kind() == retryKind {
+		if err := h.addRetried(rows); err != nil {
+			return err
+		}
+	}
 	mayBeHeld := func(row *mapping.Row) bool { return h.mayBeHeld(&row.Event) }
 	if !slices.ContainsFunc(rows, mayBeHeld) && h.known.countRejected() <= maxRejected {
 		return nil
@@ -43,6 +49,26 @@ func (h *holds) beginPage(rows []*mapping.Row) error {
 			next = append(next, entry.ID)
 		}
 		h.page[aggregate] = pageHold{next: next}
+	}
+	return err
+}
+
+// addRetried gives a place to the retried rows that have none, such as those that a release without holds has parked.
+func (h *holds) addRetried(rows []*mapping.Row) error {
+	var entries []record.HoldEntry
+	aggregates := map[string]event.Aggregate{}
+	for _, row := range rows {
+		if aggregate, canHold := h.findAggregate(&row.Event); canHold {
+			entries = append(entries, record.HoldEntry{Aggregate: aggregate, ID: string(row.Event.ID)})
+			aggregates[string(row.Event.ID)] = aggregate
+		}
+	}
+	if len(entries) == 0 {
+		return nil
+	}
+	added, err := h.list.AddRetried(h.publisher.ctx, entries)
+	for _, id := range added {
+		h.known.add(aggregates[id])
 	}
 	return err
 }

@@ -100,11 +100,11 @@ func (h *holds) addFollowers(followers []trackedEvent) error {
 	indexes := map[string]uint64{}
 	for i, tracked := range followers {
 		_, isRepeated := indexes[ids[i]]
-		if states[ids[i]] == record.Finished {
+		if states[ids[i]].IsOver() {
 			h.verdicts[tracked.index] = verdict{}
 		} else if !isRepeated {
 			aggregate, _ := h.findAggregate(tracked.event)
-			entries = append(entries, record.HoldEntry{Aggregate: aggregate, ID: ids[i], Position: tracked.event.Position})
+			entries = append(entries, record.HoldEntry{Aggregate: aggregate, ID: ids[i], IsFollower: true, Position: tracked.event.Position})
 			indexes[ids[i]] = tracked.index
 		}
 	}

@@ -171,16 +171,20 @@ type LostList interface {
 
 // HoldList is the durable list of each aggregate's parked events. An event joins it with its outcome, unless AddFollowers has added it.
 type HoldList interface {
-	// Trim returns the first entries of the aggregates' holds, up to the number that limits has for each. It deletes finished entries.
+	// Trim returns the first entries of the aggregates' holds, up to the number that limits has for each. It deletes finished entries,
+	// and reports the followers whose rows were deleted unpublished.
 	Trim(ctx context.Context, limits map[event.Aggregate]int) (map[event.Aggregate][]record.HoldEntry, error)
 	// ReadStates returns the state of the row of each id, whether or not that id has an entry.
 	ReadStates(ctx context.Context, ids []string) (map[string]record.HoldState, error)
 	// AddFollowers adds followers before the checkpoint reaches them. It returns their ids, without those that had an entry already.
 	AddFollowers(ctx context.Context, followers []record.HoldEntry) (listed []string, _ error)
+	// AddRetried adds those of the retried events that have no entry, before the events that were parked later. It returns their ids.
+	AddRetried(ctx context.Context, retried []record.HoldEntry) (added []string, _ error)
 	// FindUnblocked returns those of the aggregates whose hold doesn't begin with a blocking event, each with the id of its first
 	// entry. That id is empty if the hold is. After a transient error, the result is empty.
 	FindUnblocked(context.Context, []event.Aggregate) (map[event.Aggregate]string, error)
-	// WriteMessage writes a logical message to WAL, in a transaction of its own.
+	// WriteMessage writes a logical message to WAL, in a transaction of its own. If Postgres refuses that, WriteMessage reports
+	// it, and returns errclass.ErrReleaseRefused.
 	WriteMessage(ctx context.Context, prefix, content string) error
 }
 

@@ -54,6 +54,7 @@ func (r row) edit(c command) row {
 	r.attempts = cmp.Or(c.number("attempts"), r.attempts)
 	r.isUnprintable = c.has("unprintable")
 	r.isParked = c.has("parked")
+	r.isFollower = r.isFollower || c.has("follower")
 	r.isReverted = c.has("reverted")
 	return r
 }

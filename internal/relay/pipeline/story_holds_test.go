@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -9,12 +10,15 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/event"
+	"outbox-relay/internal/relay/errclass"
 )
 
 // holdList implements HoldList.
 type holdList struct {
 	story   *story
 	entries []record.HoldEntry
+	// refusesMessages is true while Postgres refuses the logical message of a release.
+	refusesMessages bool
 }
 
 // addEarlierHolds adds the entries of the session's argument "holds", such as a:e1, or a:e2@200 for a follower that is listed ahead.
@@ -54,7 +58,7 @@ func (l *holdList) findState(id string) record.HoldState {
 
 func (l *holdList) Trim(_ context.Context, limits map[event.Aggregate]int) (map[event.Aggregate][]record.HoldEntry, error) {
 	l.entries = slices.DeleteFunc(l.entries, func(entry record.HoldEntry) bool {
-		return limits[entry.Aggregate] > 0 && l.findState(entry.ID) == record.Finished
+		return limits[entry.Aggregate] > 0 && l.findState(entry.ID).IsOver()
 	})
 	holds := map[event.Aggregate][]record.HoldEntry{}
 	var ids []string
@@ -85,6 +89,20 @@ func (l *holdList) AddFollowers(_ context.Context, followers []record.HoldEntry)
 	return listed, l.story.logCall("list the followers %s", formatIDs(listed))
 }
 
+func (l *holdList) AddRetried(_ context.Context, retried []record.HoldEntry) (added []string, _ error) {
+	before := len(l.entries)
+	for _, entry := range retried {
+		if l.add(entry) {
+			added = append(added, entry.ID)
+		}
+	}
+	if len(added) == 0 {
+		return nil, l.story.countCall("HoldList.AddRetried")
+	}
+	l.entries = slices.Concat(l.entries[before:], l.entries[:before])
+	return added, l.story.logCall("list %s first", formatIDs(added))
+}
+
 func (l *holdList) FindUnblocked(_ context.Context, aggregates []event.Aggregate) (map[event.Aggregate]string, error) {
 	unblocked := map[event.Aggregate]string{}
 	for _, aggregate := range aggregates {
@@ -101,6 +119,9 @@ func (l *holdList) FindUnblocked(_ context.Context, aggregates []event.Aggregate
 func (l *holdList) WriteMessage(_ context.Context, prefix, content string) error {
 	if err := l.story.countCall("HoldList.WriteMessage"); err != nil {
 		return err
+	}
+	if l.refusesMessages {
+		return cmp.Or(l.story.logCall("Postgres refuses the release"), errclass.ErrReleaseRefused)
 	}
 	l.story.slot.writeMessage(prefix, content, false)
 	l.story.slot.commit()

@@ -193,6 +193,7 @@ func (s *story) runCommand(c command) bool {
 	case "sweep":
 		s.start(func() error { return s.sweep(c.ids()) })
 	case "search":
+		s.holds.refusesMessages = c.has("refused")
 		s.start(func() error {
 			_, err := s.pipeline.ReleaseFollowers(s.ctx)
 			return err

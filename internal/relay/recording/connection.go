@@ -9,6 +9,7 @@ import (
 	"outbox-relay/checkpoint/tableset"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/relay/endpoints"
+	"outbox-relay/internal/relay/errclass"
 	"outbox-relay/internal/relay/telemetry"
 )
 
@@ -103,22 +104,32 @@ func query[T any](ctx context.Context, r *Recorder, f func(context.Context, *end
 	return result, nil
 }
 
-// Maintain runs a housekeeping job's function on the recorder's connection. A transient error is reported instead of returned,
-// and the job tries again at its next run. It implements housekeeping.Recorder.
+// Maintain runs a housekeeping job's function on the recorder's connection. An error that concerns only this job is reported
+// instead of returned, and the job tries again at its next run. It implements housekeeping.Recorder.
 func (r *Recorder) Maintain(ctx context.Context, job string, step func(context.Context, *endpoints.Database) error) error {
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
-		switch err := step(ctx, db); {
+		err := step(ctx, db)
+		switch {
 		case err == nil:
 			r.report.Board.Clear(problem.HousekeepingPaused, job)
+			return nil
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
+		}
+		switch err = db.ExplainSchema(ctx, err); {
 		case errors.Is(err, tableset.ErrChanged):
 			r.rounds.stop(err)
-		case r.mustEnd(err):
-			return db.ExplainSchema(ctx, err)
+		case r.failsAlone(err):
+			r.report.Board.Raise(problem.HousekeepingPaused, job, "chore", job, "error", errclass.WithGrantHint(err))
 		default:
-			r.report.Board.Raise(problem.HousekeepingPaused, job, "chore", job, "error", err)
+			return err
 		}
 		return nil
 	})
+}
+
+// failsAlone reports whether the session can go on after a periodic job's error. That includes any refusal by Postgres, unless a
+// check has found that the outbox itself is unusable. Only the recorder's goroutine may call it.
+func (r *Recorder) failsAlone(err error) bool {
+	return !r.mustEnd(err) || errclass.IsUnexpected(err) && !r.conn.db.SQL.IsClosed()
 }

@@ -75,7 +75,7 @@ func TestEachCatalogCanBeWithheld(t *testing.T) {
 					if grant == "" {
 						t.Fatalf("doctor fails without a grant for the catalog:\n%s", doctor.Logs())
 					}
-					b.start().WaitLog("prints the grant for a catalog")
+					b.start().WaitLog("prints the grant if the relay needs it")
 					b.exec(grant)
 					b.runToEnd(0, "doctor")
 				}

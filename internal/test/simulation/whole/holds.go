@@ -98,6 +98,8 @@ var holdStatements = []model{
 	{" as held_aggregate ", (*statementCall).listHeldAggregates},
 	{" as listed_commit ", (*statementCall).listFollowersAhead},
 	{" as held_id", (*statementCall).readHoldEntries},
+	{" as lost_id ", none}, // No history deletes a follower.
+	{"prepended as (insert into", changeHolds(func(*statementCall) []holdEntry { return nil })}, // Each parked event has an entry.
 	{"do nothing returning outbox, id)", changeHolds((*statementCall).appendHolds)},
 	{"removed as (delete from", changeHolds((*statementCall).removeHolds)},
 }
@@ -164,7 +166,9 @@ func (s *statementCall) appendHolds() (appended []holdEntry) {
 		entry := holdEntry{
 			aggregate: event.Aggregate{Table: arrays[0].([]any)[i].(uint32), Digest: arrays[2].([]any)[i].(int64)},
 			id:        id,
-			position:  event.Position{Commit: parse(arrays[3].([]any)[i]), Ordinal: uint64(arrays[4].([]any)[i].(int64))},
+		}
+		if commit := arrays[3].([]any)[i]; commit != "" {
+			entry.position = event.Position{Commit: parse(commit), Ordinal: uint64(arrays[4].([]any)[i].(int64))}
 		}
 		if p.findHoldEntry(entry.aggregate.Table, id) < 0 {
 			s.w.tell("%s joins its hold", id)
