@@ -97,7 +97,12 @@ func (n *natsClient) message(fields []string, headers bool) error {
 		reply = fields[1]
 	}
 	if api, ok := strings.CutPrefix(fields[0], "$JS.API."); ok {
-		n.serving.Go(func() { n.answer(reply, func() any { return n.request(api, body[head:]) }) })
+		wait := n.dawdle
+		// A restart brings dozens of these reads, and each slow answer excuses a late refill.
+		if bytes.Contains(body, []byte("next_by_subj")) && n.w.mix.PowerCuts {
+			wait = n.pause
+		}
+		n.serving.Go(func() { n.answer(reply, wait, func() any { return n.request(api, body[head:]) }) })
 		return nil
 	}
 	if fields[0] == streamview.UserInfoSubject { // the user may do everything
@@ -110,13 +115,13 @@ func (n *natsClient) message(fields []string, headers bool) error {
 
 // answer answers a request to JetStream's API. Either the question or the answer may take long, and the stream changes
 // meanwhile.
-func (n *natsClient) answer(reply string, question func() any) {
-	n.dawdle()
+func (n *natsClient) answer(reply string, wait func(), question func() any) {
+	wait()
 	text, err := json.Marshal(question())
 	if err != nil {
 		panic(err)
 	}
-	n.dawdle()
+	wait()
 	n.deliver(reply, text)
 }
 
@@ -198,7 +203,11 @@ func (n *natsClient) describeStream(listsDeleted bool) jetstream.StreamInfo {
 	if n.w.mix.Replicas {
 		cluster.Name = "cluster"
 	}
-	return jetstream.StreamInfo{Config: n.config, Created: n.created, State: state, Cluster: cluster}
+	config := n.config
+	if n.w.isLimitLowered {
+		config.MaxMsgSize = loweredLimit
+	}
+	return jetstream.StreamInfo{Config: config, Created: n.created, State: state, Cluster: cluster}
 }
 
 // read returns the message at a sequence. n.mu is held.

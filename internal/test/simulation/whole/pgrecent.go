@@ -14,6 +14,8 @@ type recentList struct {
 	server                string
 	listed, deleted, lost seqset.Set
 	messages              map[uint64]listedMessage
+	// oldUpTo is the sequence up to which the entries count as days old.
+	oldUpTo uint64
 	// refills has the messages that wait, by the epoch of their refill and their former sequence.
 	refills map[int64]map[uint64]listedMessage
 }
@@ -29,7 +31,7 @@ func (l recentList) clone() recentList {
 var recentStatements = []model{
 	{" as listed_sequences,", func(s *statementCall) [][]any {
 		l := s.recent
-		return [][]any{{int64(s.w.postgres.checkpoint.Sequence), l.server, l.listed.String(), l.deleted.String(), l.lost.String(), "{}", 0, 0, 0, 0}}
+		return [][]any{{int64(s.w.postgres.checkpoint.Sequence), l.server, l.listed.String(), l.deleted.String(), l.lost.String(), "{}", 0, 0, int64(l.oldUpTo), 0}}
 	}},
 	{"select h.commit_lsn::text, h.ordinal, ", none}, // No relay has OUTBOX_CONFIRM_DELAY, so there are no older checkpoints.
 	{"set recorded_at = '-infinity'", none},
@@ -48,6 +50,10 @@ var recentStatements = []model{
 		s.recent.server = s.param("stream_server = ").(string)
 		s.recent.deleted = s.recent.deleted.Union(s.sequences("deleted = deleted + "))
 	})},
+	{"emptied as (update", change(func(s *statementCall, _ *record.Checkpoint) {
+		s.recent.refills[s.param(" and refill = ").(int64)][uint64(s.param(" and sequence = ").(int64))] = listedMessage{run: record.HoleRun}
+	})},
+	{"abandoned as (delete", change((*statementCall).abandonRefill)},
 	{"set format = 2 where", change(func(_ *statementCall, cp *record.Checkpoint) { cp.Format = 2 })},
 	{" as lost_version, ", (*statementCall).listLost},
 	{" as any_lost_version ", (*statementCall).listAllLost},
@@ -143,6 +149,18 @@ func (s *statementCall) beginRefill(cp *record.Checkpoint) {
 	}
 	cp.Sequence = to
 	cp.Format = 4
+}
+
+func (s *statementCall) abandonRefill(cp *record.Checkpoint) {
+	from := uint64(s.param(" and sequence >= ").(int64))
+	cp.MessageID = ""
+	for _, messages := range s.recent.refills {
+		for sequence := range messages {
+			cp.Sequence = max(cp.Sequence, sequence)
+		}
+		maps.DeleteFunc(messages, func(sequence uint64, _ listedMessage) bool { return sequence >= from })
+	}
+	maps.DeleteFunc(s.recent.refills, func(_ int64, left map[uint64]listedMessage) bool { return len(left) == 0 })
 }
 
 // trim removes the sequences after one from the list.

@@ -33,6 +33,7 @@ var mixes = []Mix{
 	{Name: "restored snapshots", Events: 40, Faults: 10, Restores: true},
 	{Name: "power cuts", Events: 40, Faults: 10, Relays: 2, PowerCuts: true},
 	{Name: "power cuts on a cluster", Events: 40, Faults: 10, Relays: 2, PowerCuts: true, Replicas: true},
+	{Name: "purges beside stopped relays", Events: 40, Faults: 8, Relays: 2, Purges: true},
 	{Name: "late commits", Events: 40, Faults: 6, Relays: 2, LateCommits: true},
 	{Name: "a synchronous standby", Events: 40, Faults: 8, Relays: 2, Standby: true},
 }
@@ -81,7 +82,7 @@ func migrated(t *testing.T, mix Mix) *catalog {
 func TestHistories(t *testing.T) {
 	testenv.CI(t)
 	seed := testenv.Number(t, "SIMULATE_SEED", uint64(1))
-	histories := testenv.Number(t, "SIMULATE_WHOLE", uint64(360)) // Each result of mixOf comes three times.
+	histories := testenv.Number(t, "SIMULATE_WHOLE", uint64(384)) // Each result of mixOf comes three times.
 	t.Logf("SIMULATE_SEED=%d draws the same histories, though not each of their steps", seed)
 	catalogs := map[Mix]*catalog{}
 	for _, mix := range []Mix{{}, {Several: true}, {Rows: true}, {Several: true, Rows: true}} {

@@ -34,6 +34,7 @@ type Mix struct {
 	Several     bool // the outbox has two tables
 	Emitted     bool // some events have no row
 	PowerCuts   bool // NATS loses power, and the stream's end, its middle or all its messages
+	Purges      bool // the stream is purged and NATS restarts, while the relays are stopped for days
 	LateCommits bool // other sessions see some commits later than the slot
 	Standby     bool // Postgres has a synchronous standby, which can be cut off
 	Rows        bool // the relay follows rows, and the application edits them
@@ -49,7 +50,7 @@ func (m Mix) tables() []string {
 
 // losesSlot reports whether the slot can be lost. Without it, nobody can say which event a message that is gone was, and
 // events without a row are lost, too.
-func (m Mix) losesSlot() bool { return !m.Consumers && !m.PowerCuts && !m.Emitted }
+func (m Mix) losesSlot() bool { return !m.Consumers && !m.PowerCuts && !m.Purges && !m.Emitted }
 
 // world is what both servers have, and what has happened to it.
 type world struct {
@@ -65,6 +66,10 @@ type world struct {
 	givenUp provenance.Incident
 	// hasReusedHole is true once the stream has gone back past a sequence that an earlier cut had emptied.
 	hasReusedHole bool
+	// forgottenUpTo is the highest sequence that a checkpoint had when the stream went back.
+	forgottenUpTo uint64
+	// isLimitLowered is true once the stream no longer takes the wide events.
+	isLimitLowered bool
 	// isLimitRaised is true once the stream takes the large event.
 	isLimitRaised bool
 	// standbyCaughtUpAt is when the standby has all WAL that was written so far.
@@ -117,6 +122,8 @@ type row struct {
 	healed    bool          // it is published from the table, and so not in the order of commits
 
 	hasLostMessage bool
+	// isCleanedUp is true if the row was deleted when it was published already.
+	isCleanedUp bool
 	// formerSequence is the sequence that its message had before the stream went back, or 0.
 	formerSequence uint64
 }
@@ -165,6 +172,9 @@ func (w *world) commit(events int) {
 		r.commitTimes = times
 		w.committed++
 		r.payload = fmt.Sprint(w.committed)
+		if w.mix.PowerCuts && !w.mix.Rows && !w.isLimitLowered && w.one(4) {
+			r.payload += strings.Repeat("0", loweredLimit)
+		}
 		if plain := w.mix.Large && r.id == large; !plain {
 			if w.mix.Several && w.one(2) {
 				r.id = tables[1].ids + r.id
@@ -214,12 +224,13 @@ func (p *database) outcome(id, status, version, reason string) {
 type stream struct{ messages []message }
 
 type message struct {
-	id      string
-	other   string    // a subject that no relay uses; empty: it has one of the events'
-	at      time.Time // when it was stored
-	gone    bool
-	isLost  bool // it is gone because of a power cut
-	foreign bool // another client has published it
+	id       string
+	other    string    // a subject that no relay uses; empty: it has one of the events'
+	at       time.Time // when it was stored
+	gone     bool
+	isLost   bool // it is gone because of a power cut
+	isPurged bool
+	foreign  bool // another client has published it
 
 	headers, payload []byte // as a relay sent them; nil for the messages of clients that are no relay
 }
@@ -239,8 +250,12 @@ func (s *stream) first() uint64 {
 func (w *world) publish(m message, after uint64) window.Ack {
 	id, last := m.id, w.stream.last()
 	w.checkCommitted(m)
+	if m.isRefilled() && w.one(8) {
+		w.lowerLimit()
+	}
+	isTooLarge := w.mix.Large && !w.isLimitRaised && id == large || w.isLimitLowered && len(m.payload) > loweredLimit
 	switch {
-	case w.mix.Large && !w.isLimitRaised && id == large && (after == last || w.one(2)):
+	case isTooLarge && (after == last || w.one(2)):
 		return window.Ack{Stream: []byte(streamName), Code: 10054, Text: "message size exceeds maximum allowed"}
 	case after != last:
 		w.tell("%s is refused behind %d: the stream ends at %d", id, after, last)
@@ -249,7 +264,7 @@ func (w *world) publish(m message, after uint64) window.Ack {
 	m.at = time.Now()
 	w.checkRefilled(m, last+1)
 	w.stream.messages = append(w.stream.messages, m)
-	w.tell("%s is stored at %d with %s", id, last+1, m.payload)
+	w.tell("%s is stored at %d with %.10s", id, last+1, m.payload)
 	return window.Ack{Stream: []byte(streamName), Sequence: last + 1}
 }
 
@@ -310,7 +325,7 @@ func (w *world) check() {
 // findMessages returns the sequences of an event's messages, without lost ones. If a sequence has no event to send again, a refill may
 // repeat others, so such repeats are left out, too.
 func (w *world) findMessages(e row) (sequences []int) {
-	mayRepeat := w.hasErasedRow() || w.hasReusedHole || !w.givenUp.Last.IsZero()
+	mayRepeat := w.hasRowBeyondRefill() || w.hasReusedHole || !w.givenUp.Last.IsZero()
 	for i, m := range w.stream.messages {
 		isFiller := mayRepeat && m.isRefilled() && len(sequences) > 0
 		if e.isCarriedBy(m) && !m.isLost && !isFiller {
@@ -334,7 +349,7 @@ func (w *world) verdict() string {
 		}
 		at := w.findMessages(e)
 		// The history has ended only after the relay had reported that loss.
-		if e.hasLostMessage && (len(at) == 0 || e.status == deleted) {
+		if e.hasLostMessage && (len(at) == 0 || w.isBeyondRefill(e)) {
 			continue
 		}
 		switch refused := w.mix.Large && e.id == large; {
@@ -344,7 +359,7 @@ func (w *world) verdict() string {
 			return e.id + " is lost"
 		case len(at) > 1:
 			return fmt.Sprintf("%s is stored at %v", e.id, at)
-		case e.status != "published" && e.status != emitted:
+		case e.status != "published" && e.status != emitted && !e.isCleanedUp:
 			return fmt.Sprintf("%s is stored, and its row says %q", e.id, e.status)
 		case e.healed:
 			continue
