@@ -86,7 +86,7 @@ func TestUpgradeTakesDefaultPrivilegesFromAPIRoles(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	b := setupHTTPAPI(t)
-	if code := testenv.StartBinary(t, testenv.ReleaseBinary(t, "0f45e2fc"), b.with(), "migrate").Wait(time.Minute); code != 0 {
+	if code := testenv.StartBinary(t, testenv.ReleaseBinary(t, testenv.Commit120), b.with(), "migrate").Wait(time.Minute); code != 0 {
 		t.Fatalf("the release's migrate ends with %d", code)
 	}
 	requireWords(t, b.runToEnd(0, "migrate"), "role anon may call outbox_emit")

@@ -25,7 +25,6 @@ func TestQuotedValuesLoseTheirQuotes(t *testing.T) {
 func TestQuotesThatAnEarlierReleaseKeptAreNotDropped(t *testing.T) {
 	testenv.CI(t)
 	t.Parallel()
-	const release120 = "0f45e2fc"
 	for _, c := range []struct{ name, given, remedy string }{
 		{"source", `SOURCE='/shop'`, `SOURCE="'/shop'"`},
 		{"stream", `STREAM="EVENTS"`, `STREAM='"EVENTS"'`},
@@ -33,7 +32,7 @@ func TestQuotesThatAnEarlierReleaseKeptAreNotDropped(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			binary := testenv.ReleaseBinary(t, release120)
+			binary := testenv.ReleaseBinary(t, testenv.Commit120)
 			b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
 			b.env = b.with("NATS_USER=", "NATS_PASSWORD=") // the relay's user may create no other stream than EVENTS
 			requireEnd(t, testenv.StartBinary(t, binary, b.with(c.given), "migrate"), 0)

@@ -340,13 +340,13 @@ func TestRefillWaitsForUnrecordedEvents(t *testing.T) {
 	b.requireEvents(slices.Concat(recorded[:1], recorded[2:], unrecorded, recorded[1:2]))
 }
 
-// The last release would skip the rest of a refill.
+// Release 1.2.0 would skip the rest of a refill.
 func TestRollbackWaitsForTheRefill(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	f := &forgetful{bundle: setupFresh(t)}
-	old := testenv.ReleaseBinary(t, "0f45e2fc")
+	old := testenv.ReleaseBinary(t, testenv.Commit120)
 	r, ids := f.interruptRefill()
 	r.Kill()
 	requireEnd(t, testenv.StartBinary(t, old, f.asRelay(f.with()), "run"), 1, "its format is 4")

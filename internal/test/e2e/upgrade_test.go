@@ -89,7 +89,7 @@ func TestOlderSchemaIsRefused(t *testing.T) {
 func TestReleasesByTurns(t *testing.T) {
 	testenv.CI(t)
 	t.Parallel()
-	from := cmp.Or(os.Getenv("UPGRADE_FROM"), testenv.Releases[len(testenv.Releases)-1].Commit)
+	from := cmp.Or(os.Getenv("UPGRADE_FROM"), testenv.LastRelease().Commit)
 	releases := []string{testenv.RelayBinary(t), testenv.ReleaseBinary(t, from)} // the newer, the older
 	b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
 	requireEnd(t, testenv.StartBinary(t, releases[1], b.with(), "migrate"), 0)
@@ -240,7 +240,7 @@ func (u *upgrade) upgradeAndRollBack() {
 		requireLeaves(u.b, relay)
 	}
 	drain(u.b.streaming(noWindow))
-	if u.release != testenv.Releases[len(testenv.Releases)-1] {
+	if u.release != testenv.LastRelease() {
 		return
 	}
 	u.leaveUnreadWork()

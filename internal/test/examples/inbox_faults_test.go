@@ -55,8 +55,6 @@ type faultTrial struct {
 	replicas [2]replica
 	// released is the recorder of the last release.
 	released []string
-	// isInOrder turns the concurrency off, for the processes that start meanwhile.
-	isInOrder bool
 	// published is the number of the last event that the stream has acknowledged.
 	published atomic.Int64
 	// handled is the last count of the effects.
@@ -146,20 +144,8 @@ var inboxFaults = map[string]func(*faultTrial, *replica){
 		f.exec(`delete from failing`)
 	},
 	"rollback, and a rolling deploy": func(f *faultTrial, _ *replica) {
-		// These are the steps of the changelog.
-		if f.concurrency > 1 {
-			f.isInOrder = true
-			f.deploy(f.recorder)
-			f.awaitCount(0, `select count(*) from dead_letters`)
-		}
 		f.deploy(f.released)
 		f.deploy(f.recorder)
-		if f.concurrency > 1 {
-			f.isInOrder = false
-			f.deploy(f.recorder)
-		}
-		// While the inbox has recent claims without a place, it can't notice a restore.
-		f.exec(`update inbox set handled_at = handled_at - interval '2 minutes' where stored_at is null`)
 	},
 }
 
@@ -216,7 +202,7 @@ func runFaultTrial(t *testing.T, programs inboxPrograms, variant trialVariant) {
 	if programs.isSQLOnly {
 		delete(faults, "rollback, and a rolling deploy") // the last release has no such program
 	} else {
-		f.released = programs.buildReleasedRecorder(t)
+		f.released = programs.buildReleasedRecorder(t, testenv.LastRelease().Commit)
 	}
 	names := slices.Repeat(slices.Sorted(maps.Keys(faults)), testenv.Number(t, "INBOX_ROUNDS", 1))
 	f.random.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
@@ -346,17 +332,8 @@ func (f *faultTrial) electOtherLeader(crashed *testenv.NATSProcess) {
 	})
 }
 
-// start acts as a supervisor for the last release's recorder, which ends if it starts during an election.
 func (f *faultTrial) start(r *replica, program []string) {
 	f.launch(r, program)
-	if slices.Equal(program, f.released) {
-		testenv.Eventually(f, "the last release's start", func() bool {
-			if !r.process.Running() {
-				f.launch(r, program)
-			}
-			return strings.Contains(r.process.Logs(), "consuming")
-		})
-	}
 	r.process.WaitLog("consuming")
 }
 
@@ -364,7 +341,7 @@ func (f *faultTrial) launch(r *replica, program []string) {
 	f.awaitJetStream()
 	env := map[string]string{"DATABASE_URL": "postgres://postgres@" + r.toPostgres.Addr() + "/postgres",
 		"NATS_URL": "nats://" + r.toNATS.Addr(), "TIMEOUT_MILLIS": "1000", "QUIET": "1"}
-	if f.concurrency > 1 && !f.isInOrder {
+	if f.concurrency > 1 {
 		env["CONCURRENCY"] = fmt.Sprint(f.concurrency)
 		env["WINDOW"] = fmt.Sprint(trialWindow)
 		env["GIVE_UP_MILLIS"] = "2000"

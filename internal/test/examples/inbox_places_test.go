@@ -332,19 +332,19 @@ func TestInboxAfterFailoverOfItsDatabase(t *testing.T) {
 	})
 }
 
-// The last release fills the tables. Its role has only the grants of its manual.
-func TestInboxOpensTheTablesOfTheLastRelease(t *testing.T) {
+// Release 1.2.0 fills the tables. Its role has only the grants of its manual.
+func TestInboxOpensTheTablesOf120(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
 		cluster := testenv.OwnPostgres(t, nil)
 		l := newInboxLab(setupOn(t, cluster.URL("postgres")), programs, 1)
 		l.exec(`drop schema public cascade; create schema public; create table effects (payload jsonb, number bigserial)`)
-		l.runPostgresProgram(cluster, "psql", "-X", "-v", "ON_ERROR_STOP=1", "--file", filepath.Join(testenv.ReleaseSource(t, "0f45e2fc"), "inbox", "inbox.sql"))
+		l.runPostgresProgram(cluster, "psql", "-X", "-v", "ON_ERROR_STOP=1", "--file", filepath.Join(testenv.ReleaseSource(t, testenv.Commit120), "inbox", "inbox.sql"))
 		l.exec(`create role email login; grant usage on schema public to email; grant select, insert, update on inbox, inbox_leases, dead_letters to email;
 			grant delete on dead_letters to email; grant insert on effects to email; grant usage on effects_number_seq to email`)
 		asEmail := map[string]string{"DATABASE_URL": strings.Replace(l.url, "postgres@", "email@", 1)}
-		released := programs.buildReleasedRecorder(t)
+		released := programs.buildReleasedRecorder(t, testenv.Commit120)
 		old := l.startProgram(released, asEmail)
 		l.rejectEffects("a2")
 		l.sendOfAggregates("a1 a2 a3")

@@ -259,7 +259,7 @@ func TestConsumerWithOnlyTheInboxSQL(t *testing.T) {
 	s := setupWithoutOutbox(t)
 	s.createStream(jetstream.LimitsPolicy)
 	s.installInbox()
-	dist := compileTypeScript(t, filepath.Join(testenv.ReleaseSource(t, "0f45e2fc"), "examples"), "node")
+	dist := compileTypeScript(t, filepath.Join(testenv.ReleaseSource(t, testenv.Commit120), "examples"), "node")
 	program := []string{testenv.Program(t, "node"), filepath.Join(dist, "sql-only.js")}
 	for _, id := range []string{"1", "2", "1", "", "3"} {
 		s.send(nats.Header{"ce-id": {id}}, id)

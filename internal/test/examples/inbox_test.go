@@ -144,15 +144,13 @@ type inboxPrograms struct {
 	recorder  []string
 	// buildReleasedEmail returns the program email of version 1.1.0, which has its own copy of the inbox.
 	buildReleasedEmail func(testing.TB) []string
-	// buildReleasedRecorder returns the recorder with the library of the last release.
-	buildReleasedRecorder func(testing.TB) []string
+	// buildReleasedRecorder returns the recorder with the library of a release.
+	buildReleasedRecorder func(tb testing.TB, commit string) []string
 	// isSQLOnly is true for a recorder without a library. It has no batches, reports no outcomes, and installs nothing.
 	isSQLOnly bool
 	// stopCode is the exit code after SIGTERM.
 	stopCode int
 }
-
-var lastRelease = testenv.Releases[len(testenv.Releases)-1].Commit
 
 // lastCopiedInbox is the commit of version 1.1.0.
 const lastCopiedInbox = "462289d5"
@@ -163,8 +161,8 @@ func buildInboxInGo(t *testing.T) inboxPrograms {
 		buildReleasedEmail: func(tb testing.TB) []string {
 			return []string{testenv.ReleasedExampleBinary(tb, lastCopiedInbox, "orders"), "email"}
 		},
-		buildReleasedRecorder: func(tb testing.TB) []string {
-			return []string{testenv.ReleasedExampleBinary(tb, lastRelease, "testdata/recorder")}
+		buildReleasedRecorder: func(tb testing.TB, commit string) []string {
+			return []string{testenv.ReleasedExampleBinary(tb, commit, "testdata/recorder")}
 		}}
 }
 
@@ -175,8 +173,8 @@ func buildInboxInTypeScript(t *testing.T) inboxPrograms {
 		buildReleasedEmail: func(tb testing.TB) []string {
 			return []string{node, filepath.Join(compileTypeScript(tb, filepath.Join(testenv.ReleaseSource(tb, lastCopiedInbox), "examples"), "node"), "email.js")}
 		},
-		buildReleasedRecorder: func(tb testing.TB) []string {
-			examples := filepath.Join(testenv.ReleaseSource(tb, lastRelease), "examples")
+		buildReleasedRecorder: func(tb testing.TB, commit string) []string {
+			examples := filepath.Join(testenv.ReleaseSource(tb, commit), "examples")
 			return []string{node, filepath.Join(compileTypeScript(tb, examples, "node", "testdata/recorder/recorder.ts"), "recorder.js")}
 		}}
 }

@@ -20,7 +20,7 @@ func TestInboxKeepsItsGoAPI(t *testing.T) {
 	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	release := testenv.Releases[len(testenv.Releases)-1]
+	release := testenv.LastRelease()
 	released := loadModuleAPI(t, filepath.Join(testenv.ReleaseSource(t, release.Commit), "inbox"))
 	for _, change := range apidiff.ModuleChanges(released, loadModuleAPI(t, "inbox")).Changes {
 		if !change.Compatible {

@@ -29,8 +29,15 @@ var Releases = []Release{
 	{Version: "0.7", Commit: "046f42a7", Schema: 15},
 	{Version: "1.0.0", Commit: "051021b3", Schema: 16},
 	{Version: "1.1.0", Commit: "462289d5", Schema: 16},
-	{Version: "1.2.0", Commit: "0f45e2fc", Schema: 16},
+	{Version: "1.2.0", Commit: Commit120, Schema: 16},
+	{Version: "1.3.0", Commit: "07a2b110", Schema: 17},
 }
+
+// Commit120 is release 1.2.0, for the tests that are about that release, and not about the last one.
+const Commit120 = "0f45e2fc"
+
+// LastRelease returns the release to which this checkout can be rolled back.
+func LastRelease() Release { return Releases[len(Releases)-1] }
 
 // ReleaseSource returns a folder with the files of a commit or tag of this repository. The folder is
 // cached across runs, and must not be changed. The test is at least in the tier ci.

@@ -1,6 +1,6 @@
 package main
 
-// This file compares the inbox's libraries with those of the last release. The handler has one statement.
+// This file compares the inbox's libraries with those of 1.2.0. The handler has one statement.
 
 import (
 	"context"

@@ -1,6 +1,6 @@
 package main
 
-// This file builds examples/testdata/recorder, from the checkout and from the last release.
+// This file builds examples/testdata/recorder, from the checkout and from 1.2.0.
 
 import (
 	"context"
