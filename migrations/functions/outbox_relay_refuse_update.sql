@@ -8,7 +8,8 @@ declare
 begin
     foreach name in array tg_argv loop
         if before -> name is distinct from after -> name then
-            raise exception 'column % of the pending event % can''t be changed: the relay publishes an event as it was inserted', quote_ident(name), old.id
+            raise exception 'column % of the pending event % can''t be changed: the relay publishes an event as it was inserted, and a deleted row is published, too',
+                quote_ident(name), old.id
                 using errcode = 'object_not_in_prerequisite_state', schema = tg_table_schema, table = tg_table_name, column = name,
                       hint = 'Insert the event once its values are final, or insert another event that corrects it. '
                           || 'If the relay has OUTBOX_FOLLOW=rows or OUTBOX_AFTER_PUBLISH=keep, run outbox-relay migrate with that setting.';

@@ -113,7 +113,7 @@ func (b *bundle) allowUpdates() {
 	b.allowsUpdates = true
 	b.exec(`do $$ declare outbox regclass; begin
 		for outbox in select tgrelid from pg_trigger where tgname = 'check_outbox_update' and tgparentid = 0 loop
-			execute format('drop trigger check_outbox_update on %s', outbox);
+			execute format('drop trigger check_outbox_update on %1$s; drop trigger if exists check_outbox_delete on %1$s', outbox);
 		end loop;
 	end $$`)
 }

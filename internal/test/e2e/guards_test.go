@@ -46,6 +46,7 @@ func TestPendingMessageCannotBeChanged(t *testing.T) {
 			column, _, _ := strings.Cut(change, " ")
 			b.requireRefused("column "+column+" of the pending event", insert+`update events set `+change)
 		}
+		b.requireRefused("a deleted row is published, too", insert+`update events set payload = '{}'`)
 		// An ORM saves unchanged values, and rounds the time.
 		b.exec(insert + `update events set payload = payload, headers = headers, version = version + 1, created_at = date_trunc('second', created_at)`)
 		published := b.text(`select id from events`)
@@ -57,6 +58,24 @@ func TestPendingMessageCannotBeChanged(t *testing.T) {
 		b.exec(`update events set headers = null where id = $1`, parked)
 		b.runToEnd(0, "retry", parked)
 		b.requireStream([]string{published, parked})
+	})
+}
+
+func TestDeletedRowIsPublishedUnlessItIsReplaced(t *testing.T) {
+	testenv.Full(t)
+	eachBuiltInTable(t, func(b *bundle) {
+		const insert = `insert into events (aggregate_type, aggregate_id, event_type, payload) values ('order', '1', 'paid', '{}') returning id;`
+		b.streaming()
+		b.requireRefused("a deleted row is published, too", insert+`delete from events;`+insert)
+
+		b.exec(`begin`)
+		var ids []string
+		for range 3 {
+			ids = append(ids, b.text(insert))
+			b.exec(`delete from events`)
+		}
+		b.exec(`commit`)
+		b.requireStream(ids)
 	})
 }
 
@@ -83,6 +102,7 @@ func TestMigrateAllowsUpdatesWhereTheRelayPublishesThem(t *testing.T) {
 	delete(b.env, "OUTBOX_FOLLOW")
 	b.runToEnd(0, "migrate")
 	b.exec(correct)
+	b.exec(correct + `; delete from events;` + correct)
 }
 
 func TestLoadedRowsAreNotNewEvents(t *testing.T) {
