@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"math/big"
 	"net"
 	"net/url"
 	"regexp"
@@ -143,20 +144,39 @@ func parseBackoff(s string) (time.Duration, error) {
 	return d, err
 }
 
-var bareUnit = regexp.MustCompile(`(?i)^\d+ *[KMGTPE]$`)
+// sizeSyntax captures a size's number and unit. The status page puts a no-break space between them.
+var sizeSyntax = regexp.MustCompile(`(?i)^(\d+(?:\.\d+)?|\d{1,3}(?:,\d{3})+)[\s\pZ]*(?:bytes|([a-z]*))\s*$`)
 
-// parseSize reads a whole number of bytes, with or without a unit, in any case. KiB and its like are powers
-// of 1024, KB and its like powers of 1000.
+// parseSize reads a number of bytes, with or without a unit, in any case. KiB and its like are powers
+// of 1024, KB and its like powers of 1000. A size such as 1.1 KiB is rounded down to whole bytes.
 func parseSize(s string) (int64, error) {
-	if bareUnit.MatchString(s) {
-		return 0, fmt.Errorf("is %q, which is in powers of 1024 for Docker and of 1000 for Kubernetes: write %siB or %[2]sB", s, strings.ToUpper(s))
+	errSyntax := fmt.Errorf("is %q: write a size like 64MiB, 1.5GB or a number of bytes, without a comma or sign", s)
+	match := sizeSyntax.FindStringSubmatch(s)
+	if match == nil {
+		return 0, errSyntax
 	}
-	n, err := humanize.ParseBytes(s)
-	// The library ignores commas, so it would read 1,5GB as 15 GB. It also rounds 0.5 to 0, which means no limit.
-	if err != nil || n > math.MaxInt64 || strings.ContainsAny(s, ".,") {
-		return 0, fmt.Errorf("is %q: write a size like 64MiB, 1GB or a number of bytes, without a fraction or sign", s)
+	number := match[1]
+	unit := match[2]
+	unitBytes, err := humanize.ParseBytes("1" + unit)
+	// doctor prints 1,500 bytes, but 1,500GB can mean 1.5 GB or 1500 GB.
+	if err != nil || unitBytes > 1 && strings.Contains(number, ",") {
+		return 0, errSyntax
 	}
-	return int64(n), nil
+	// A float would round large sizes.
+	exact, _ := new(big.Rat).SetString(strings.ReplaceAll(number, ",", "")) // sizeSyntax has checked it
+	exact.Mul(exact, new(big.Rat).SetUint64(unitBytes))
+	size := new(big.Int).Quo(exact.Num(), exact.Denom())
+	switch {
+	case len(unit) == 1 && unitBytes > 1:
+		return 0, fmt.Errorf("is %q, which is in powers of 1024 for Docker and of 1000 for Kubernetes: write %siB or %[2]sB", s, number+strings.ToUpper(unit))
+	case unitBytes == 1 && strings.Contains(number, "."):
+		return 0, fmt.Errorf("is %q: write a whole number of bytes, or add a unit such as MiB", s)
+	case size.Sign() == 0 && exact.Sign() > 0: // 0 would mean no limit
+		return 0, fmt.Errorf("is %q, which is less than a byte: write a size like 64MiB", s)
+	case !size.IsInt64():
+		return 0, fmt.Errorf("is %q: it must be less than 8EiB", s)
+	}
+	return size.Int64(), nil
 }
 
 // parseInflightBytes reads the window's size, which is at least 1 MiB, as in memory.go of package main.

@@ -9,6 +9,7 @@ import (
 
 	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/internal/event"
+	"outbox-relay/internal/ops/figure"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/relay/endpoints"
@@ -134,14 +135,35 @@ func TestSize(t *testing.T) {
 	for in, want := range map[string]int64{
 		"0": 0, "1048576": 1 << 20, "512B": 512, "1KB": 1000, "1KiB": 1024, "64MiB": 64 << 20, "64 mib": 64 << 20,
 		"1GB": 1e9, "2GiB": 2 << 30, "1TB": 1e12, "1TiB": 1 << 40, "9223372036854775807": math.MaxInt64,
+		"64Mi": 64 << 20, "010MiB": 10 << 20, "1.5GiB": 3 << 29, "1.5\u00a0GiB": 3 << 29, "0.5 gb": 5e8, "1.1KiB": 1126, "4.35GB": 435e7,
+		"1,610,612,736 bytes": 3 << 29, "0.0GiB": 0, "7.5EiB": 15 << 59,
 	} {
 		if got, err := parseSize(in); err != nil || got != want {
 			t.Errorf("%q: got %d, %v, want %d", in, got, err, want)
 		}
 	}
-	for _, in := range []string{"", "B", "MiB", "-1", "+1", "1.5GiB", "1M", "1e6", "9223372036854775808", "8388608TiB", "1 2B", "0x10"} {
-		if got, err := parseSize(in); err == nil {
-			t.Errorf("%q: got %d, want a fault", in, got)
+	for words, inputs := range map[string][]string{
+		"without a comma or sign": {"", "B", "MiB", "-1", "+1", "1e6", "1 2B", "0x10", "1,5GiB", "1,500MB", "1.2.3MB", ".GiB", "1,5"},
+		"write 1MiB or 1MB":       {"1M", "1 m"},
+		"write 1.5GiB or 1.5GB":   {"1.5G"},
+		"a whole number of bytes": {"0.5", "1.5B", "1.5 bytes", "1.000"},
+		"less than a byte":        {"0.0001KiB"},
+		"less than 8EiB":          {"9223372036854775808", "8388608TiB", "8.0 EiB", "99999999999999999999999.5GiB"},
+	} {
+		for _, in := range inputs {
+			if got, err := parseSize(in); err == nil || !strings.Contains(err.Error(), words) {
+				t.Errorf("%q: got %d, %v, want a fault with %q", in, got, err, words)
+			}
+		}
+	}
+}
+
+func TestPrintedSizesAreAccepted(t *testing.T) {
+	t.Parallel()
+	for size := int64(0); size < 1<<62; size += size/100 + 1 {
+		printed := figure.Size(size)
+		if got, err := parseSize(printed); err != nil || math.Abs(float64(got-size)) > float64(size)/20 {
+			t.Fatalf("%d is printed as %q, and read as %d, %v", size, printed, got, err)
 		}
 	}
 }
