@@ -33,7 +33,7 @@ func TestMigrationPassesAutovacuum(t *testing.T) {
 			var err error
 			if way == "Up" {
 				err = Up(ctx, config, target, quiet())
-			} else if script, invalid := Script([]Target{target}, func(int) []string { return nil }); invalid != nil {
+			} else if script, invalid := Script([]Target{target}, nil, func(int) []string { return nil }); invalid != nil {
 				err = invalid
 			} else {
 				_, err = conn.Exec(ctx, script)

@@ -11,7 +11,7 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
-//go:embed 001_events.sql partitioned tables functions
+//go:embed 001_events.sql check_subscribers.sql partitioned tables functions
 var files embed.FS
 
 // readSQL returns an embedded file. The names are constants, so a missing file is a programming error.

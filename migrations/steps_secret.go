@@ -6,6 +6,8 @@ const newSecret = `sha256(convert_to(gen_random_uuid()::text || gen_random_uuid(
 // slots is a FROM clause with the slots that can be a relay's.
 const slots = `from pg_replication_slots where database = current_database() and plugin = 'pgoutput'`
 
+var secretColumns = []string{"since", "secret", "retired"}
+
 // secretSteps leave outbox_relay_secret with exactly one row. Its secret signs requests and emitted events.
 // Requests that were committed before its time, since, need no signature. The column retired lists the secrets
 // that outbox_relay_rotate_secret has replaced.
@@ -44,7 +46,7 @@ select case when ` + t.functionOID("outbox_relay_ask", askArguments) + ` is null
     from pg_attribute where attrelid = ` + table + ` and atttypid = 'bytea'::regtype and ` + lacksColumn(table, "secret"),
 	}, {
 		drift: "outbox_relay_secret lacks columns",
-		when:  []string{lacksColumn(table, "since", "secret", "retired")},
+		when:  []string{lacksColumn(table, secretColumns...)},
 		fix: `alter table {secret} add column if not exists since timestamptz not null default to_timestamp(0),
     add column if not exists secret bytea not null default ` + newSecret + `,
     add column if not exists retired jsonb not null default '[]';`,

@@ -19,7 +19,6 @@ import (
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/cli/dev"
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/relay"
 )
 
@@ -74,7 +73,7 @@ func develop(ctx context.Context, cfg config.Config, asJSON, yes bool, build Bui
 		return confirmDev(ctx, facts, std)
 	}
 	command.Migrate = func(ctx context.Context, log *slog.Logger) error {
-		return applyMigrations(ctx, cfg, false, outbox.Roles{}, log, nil)
+		return applyMigrations(ctx, cfg, migrateOptions{}, log, nil)
 	}
 	command.Serve = func(ctx context.Context, cfg config.Config, log slog.Handler, created func(*relay.Relay)) error {
 		return relayEvents(ctx, cfg, process{build: build, std: std, log: log, created: created,

@@ -18,15 +18,33 @@ import (
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/ops/readers"
 	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/relay/endpoints"
 	"outbox-relay/migrations"
 )
 
+// migrateOptions are the flags that migrate has with and without --print.
+type migrateOptions struct {
+	partitioned      bool
+	subscribersReady bool
+	roles            outbox.Roles
+}
+
+// listTargets returns the target of each table.
+func (o migrateOptions) listTargets(tables []outbox.Table) []migrations.Target {
+	targets := make([]migrations.Target, len(tables))
+	for i, table := range tables {
+		targets[i] = migrationTarget(table)
+		targets[i].Partitioned = o.partitioned
+	}
+	return targets
+}
+
 func newMigrateCommand(std streams) *cobra.Command {
-	var printOnly, partitioned bool
-	var roles outbox.Roles
+	var printOnly bool
+	var options migrateOptions
 	cmd := &cobra.Command{
 		Use:     "migrate",
 		Short:   "create or update the outbox and the relay's tables",
@@ -39,17 +57,18 @@ func newMigrateCommand(std streams) *cobra.Command {
 			}
 			return runUntilSignal(cfg, func(ctx context.Context, cfg config.Config) error {
 				if printOnly {
-					return printMigrations(ctx, cfg, partitioned, roles, std)
+					return printMigrations(ctx, cfg, options, std)
 				}
 				out, terminal := openTerminal(std.err)
-				return applyMigrations(ctx, cfg, partitioned, roles, newLogger(cfg.Log, out), terminal)
+				return applyMigrations(ctx, cfg, options, newLogger(cfg.Log, out), terminal)
 			})
 		},
 	}
 	flags := cmd.Flags()
-	flags.BoolVar(&partitioned, "partitioned", false, "create the table partitioned by time")
-	flags.StringVar(&roles.Relay, "grant-relay", "", "grant the relay's `ROLE` exactly the privileges it needs")
-	flags.StringVar(&roles.Writer, "grant-writer", "", "grant the application's `ROLE` the privilege to insert events")
+	flags.BoolVar(&options.partitioned, "partitioned", false, "create the table partitioned by time")
+	flags.StringVar(&options.roles.Relay, "grant-relay", "", "grant the relay's `ROLE` exactly the privileges it needs")
+	flags.StringVar(&options.roles.Writer, "grant-writer", "", "grant the application's `ROLE` the privilege to insert events")
+	flags.BoolVar(&options.subscribersReady, subscribersReadyFlag, false, "add columns even if a subscription may receive them")
 	flags.BoolVar(&printOnly, "print", false, "print the SQL instead; needs no database")
 	return cmd
 }
@@ -68,7 +87,7 @@ func migrationTarget(table outbox.Table) migrations.Target {
 }
 
 // applyMigrations migrates each table in a transaction of its own. A fault of an additional table stops no other.
-func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, roles outbox.Roles, log *slog.Logger, terminal *progress.Terminal) error {
+func applyMigrations(ctx context.Context, cfg config.Config, options migrateOptions, log *slog.Logger, terminal *progress.Terminal) error {
 	url, err := cfg.Relay.Postgres()
 	if err != nil {
 		return err
@@ -104,13 +123,19 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 			return fmt.Errorf("nothing was installed: %w", err)
 		}
 	}
+	targets := options.listTargets(tables)
+	if !options.subscribersReady {
+		check := newSubscriberCheck(tables, "run `outbox-relay migrate` for this database with --"+subscribersReadyFlag+". See "+readers.Page)
+		if err := check.Run(ctx, conn, targets); err != nil {
+			return err
+		}
+	}
 	logOtherReaders(ctx, cfg, log)
 	var faults []error
 	for i, table := range tables {
-		target := migrationTarget(table)
-		target.Partitioned = partitioned
+		target := targets[i]
 		target.BeforeCommit = func(ctx context.Context, conn *pgx.Conn) error {
-			return checkAndGrant(ctx, conn, table, roles, cfg.Relay.Housekeeping.Uses())
+			return checkAndGrant(ctx, conn, table, options.roles, cfg.Relay.Housekeeping.Uses())
 		}
 		err := table.CheckBefore(ctx, conn)
 		if err == nil {
@@ -124,8 +149,8 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	if err := errors.Join(faults...); err != nil {
 		return err
 	}
-	if roles != (outbox.Roles{}) {
-		log.Info("privileges granted", "relay", roles.Relay, "writer", roles.Writer)
+	if options.roles != (outbox.Roles{}) {
+		log.Info("privileges granted", "relay", options.roles.Relay, "writer", options.roles.Writer)
 	}
 	keepDumpsWorking(ctx, conn, tables[0], log)
 	warnOfUnintendedRoles(ctx, conn, tables[0].WithTables(tables[1:]), log)
@@ -241,15 +266,14 @@ func migrateWithProgress(ctx context.Context, server *pgx.ConnConfig, target mig
 }
 
 // printMigrations prints the SQL of migrate, with the privileges of the roles. It connects only to warn of other readers.
-func printMigrations(ctx context.Context, cfg config.Config, partitioned bool, roles outbox.Roles, std streams) error {
+func printMigrations(ctx context.Context, cfg config.Config, options migrateOptions, std streams) error {
 	tables := cfg.Relay.Table.Exact()
-	targets := make([]migrations.Target, len(tables))
-	for i, table := range tables {
-		targets[i] = migrationTarget(table)
-		targets[i].Partitioned = partitioned
+	var check *migrations.SubscriberCheck
+	if !options.subscribersReady {
+		check = newSubscriberCheck(tables, "print this SQL again, with --"+subscribersReadyFlag)
 	}
-	script, err := migrations.Script(targets, func(i int) []string {
-		return tables[i].GrantStatements(roles, cfg.Relay.Housekeeping.Uses(), nil)
+	script, err := migrations.Script(options.listTargets(tables), check, func(i int) []string {
+		return tables[i].GrantStatements(options.roles, cfg.Relay.Housekeeping.Uses(), nil)
 	})
 	if err != nil {
 		return err

@@ -11,8 +11,10 @@ import (
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/ops/readers"
+	"outbox-relay/internal/outbox"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/relay/endpoints"
+	"outbox-relay/migrations"
 )
 
 // otherReadersTimeout is the longest that the check of other readers delays migrate.
@@ -35,6 +37,18 @@ func checkOtherReaders(ctx context.Context, cfg config.Config) ([]*fault.Error, 
 	}
 	defer func() { _ = conn.Close(ctx) }()
 	return readers.Check(ctx, conn, cfg.Relay.Table)
+}
+
+// subscribersReadyFlag lets migrate add columns that a subscription may receive.
+const subscribersReadyFlag = "subscribers-ready"
+
+// newSubscriberCheck returns migrate's check for these outboxes. goOn says how to use subscribersReadyFlag.
+func newSubscriberCheck(tables []outbox.Table, goOn string) *migrations.SubscriberCheck {
+	return &migrations.SubscriberCheck{
+		Slot: tables[0].Slot,
+		Remedy: "first prepare each subscriber with this release: " + readers.DescribeSubscriberSteps(tables) +
+			". Then, or if no subscription has this publication, " + goOn,
+	}
 }
 
 // logOtherReaders makes the check for migrate.

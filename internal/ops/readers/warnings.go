@@ -59,20 +59,25 @@ func warnOfPublications(publications []string, tables []outbox.Table) []*fault.E
 	if len(publications) == 0 {
 		return nil
 	}
-	forSubscriber := "run `outbox-relay migrate` as the owner of its tables, with the subscriber's URL and the relay's other variables"
 	forDebezium := "a table.include.list without the relay's tables"
 	if tables[0].OwnSchema == "outbox_relay" { // another schema may also have tables that Debezium must capture
 		forDebezium += ", or `debezium.source.schema.exclude.list=outbox_relay`"
 	}
-	if !tables[0].Columns.AsIs {
-		forSubscriber += ", and then `" + deleteVersionsSQL(tables) + "` there. A partitioned outbox also needs each new partition there"
-	}
 	return []*fault.Error{{
 		What: "the tables or columns that migrate creates are also in publication " + strings.Join(publications, ", ") +
 			". A subscriber that lacks them stops, and a first copy or snapshot of the relay's tables includes the signing key",
-		Remedy: "if a subscriber lacks them, " + forSubscriber + ". Debezium needs " + forDebezium +
+		Remedy: "if a subscriber lacks them, " + DescribeSubscriberSteps(tables) + ". Debezium needs " + forDebezium +
 			". If the key has reached a place that you don't trust, rotate it" + warningStays,
 	}}
+}
+
+// DescribeSubscriberSteps says how a subscriber gets the tables and columns that migrate creates for these outboxes.
+func DescribeSubscriberSteps(tables []outbox.Table) string {
+	steps := "run `outbox-relay migrate` as the owner of its tables, with the subscriber's URL and the relay's other variables"
+	if tables[0].Columns.AsIs {
+		return steps
+	}
+	return steps + ", and then `" + deleteVersionsSQL(tables) + "` there. A partitioned outbox also needs each new partition there"
 }
 
 // deleteVersionsSQL empties the lists of applied migrations, whose rows on a subscriber would collide with the publisher's.

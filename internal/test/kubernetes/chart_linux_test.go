@@ -21,7 +21,7 @@ secrets:
   NATS_CA: {secret: nats, key: ca.crt}
   HTTP_TOKEN: {secret: outbox-relay, key: http-token}
 files: {postgres-ca.crt: {secret: db-ca, key: ca.crt}}
-migrate: {enabled: true, grantWriter: shop, podLabels: {mesh: none}, podAnnotations: {c: d}}
+migrate: {enabled: true, grantWriter: shop, subscribersReady: true, podLabels: {mesh: none}, podAnnotations: {c: d}}
 extraEnv: [{name: OTEL_EXPORTER_OTLP_ENDPOINT, value: "http://collector:4318"}]
 extraVolumes: [{name: extra, emptyDir: {}}]
 extraVolumeMounts: [{name: extra, mountPath: /extra}]

@@ -2,6 +2,7 @@
 {{- $args := list "migrate" }}
 {{- with .Values.migrate.grantRelay }}{{ $args = append $args (printf "--grant-relay=%s" .) }}{{ end }}
 {{- with .Values.migrate.grantWriter }}{{ $args = append $args (printf "--grant-writer=%s" .) }}{{ end }}
+{{- if .Values.migrate.subscribersReady }}{{ $args = append $args "--subscribers-ready" }}{{ end }}
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -14,4 +14,8 @@ var brokenMigrations = []guardedFault{
 		fault{"migrations: an earlier row counts as a correction", refuseCorrection, `kept_id > old.id::text collate "C"`, "kept_id <> ''"},
 		corrections,
 	},
+	{
+		fault{"migrations: a new column stops a subscription", "migrations/check_subscribers.sql", "if suspects is not null then", "if false then"},
+		endToEnd("TestUpgradeWaitsForTheSubscriber"),
+	},
 }
