@@ -69,6 +69,7 @@ func TestOnlyCorrectionsAreRefused(t *testing.T) {
 		"in savepoints":               `savepoint a;` + addRow(1) + `release a; savepoint b;` + dropRow(1) + `savepoint c;` + addRow(2),
 		"a second delete is undone":   correction + `savepoint a;` + dropRow(2) + `rollback to a`,
 		"the middle one is kept":      addRow(1) + addRow(2) + addRow(3) + dropRow(3) + dropRow(1),
+		"the newest is deleted first": addRow(1) + addRow(2) + `select pg_sleep(0.002);` + addRow(3) + `select pg_sleep(0.002);` + dropRow(3) + dropRow(1),
 		"the insert sets created_at":  `savepoint a;` + backdated + dropRow(1) + addRow(2),
 		"an ORM rounds created_at":    addRow(1) + `update events set created_at = date_trunc('second', created_at);` + dropRow(1) + addRow(2),
 		"checked before the commit":   correction + checkNow,
@@ -202,7 +203,7 @@ func TestMigrateRepairsTheCorrectionGuard(t *testing.T) {
 }
 
 // A search for each deleted row would read 50 million index entries.
-func TestCorrectionGuardReadsEachRowOnce(t *testing.T) {
+func TestCorrectionGuardTakesLinearTime(t *testing.T) {
 	testenv.Full(t)
 	const rows = 10000
 	addRows := func(aggregateID string, number int) string {

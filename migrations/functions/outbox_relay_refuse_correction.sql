@@ -2,8 +2,8 @@
 -- was deleted. So this function refuses a commit that has deleted its own pending row, and keeps a later one with the same
 -- aggregate and type. A transaction that deletes all its rows, as applications do for Debezium, commits.
 --
--- The trigger fires for each deleted row, and a search for each would take quadratic time. So each range of ids is searched once
--- per transaction, and the kept rows are noted in local settings, which a rollback to a savepoint undoes with the rows.
+-- The trigger fires for each deleted row, and a search for each would take quadratic time. So a transaction searches each range
+-- of ids at most twice, and the kept rows are noted in local settings, which a rollback to a savepoint undoes with the rows.
 --
 -- SET CONSTRAINTS fires the trigger, too: Django's tests do that before they roll back. So a delete doesn't raise the error.
 -- It defers the trigger again, and updates the kept row without changing it. That fires the trigger at the commit.
@@ -14,10 +14,14 @@ declare
     outbox      constant regclass := coalesce(pg_partition_root(tg_relid), tg_relid::regclass);
     -- The search relies on ids that end with a ULID, whose first 10 characters are its millisecond.
     id_prefix   text;
-    deleted_ms  text collate "C";
-    -- searched names the setting that has the transaction's first millisecond, that of the last search, and that search's statement.
+    deleted     text collate "C";
+    -- searched names the setting that has the transaction's first millisecond, the lowest ULID and the millisecond up to which
+    -- the table was searched, and the statement of the last search.
     searched    constant text := 'outbox_relay.searched_' || outbox::oid;
     last_search text[] collate "C" := string_to_array(current_setting(searched, true), ',');
+    first_ms    text collate "C" := last_search[1];
+    lowest      text collate "C" := last_search[2];
+    search_from text collate "C" := last_search[3];
     statement   constant text := extract(epoch from statement_timestamp());
     -- moments has the transaction's first millisecond, the present one, and the next.
     moments     text[];
@@ -47,20 +51,26 @@ begin
         kept_id := old.id;
     else
         id_prefix := left(old.id::text, -26);
-        deleted_ms := left(right(old.id::text, 26), 10);
-        if (statement = last_search[3] and deleted_ms < last_search[2]) is not true then
+        deleted := right(old.id::text, 26);
+        if (statement = last_search[4] and greatest(deleted, first_ms) >= lowest and deleted < search_from) is not true then
             moments := array(
                 select (select string_agg(substr('0123456789ABCDEFGHJKMNPQRSTVWXYZ', ((ms >> shift) & 31)::int + 1, 1), '' order by shift desc)
                         from generate_series(0, 45, 5) as shift)
                 from unnest(array[now(), clock_timestamp(), clock_timestamp() + interval '1 ms']) with ordinality as listed (moment, place),
                     cast(floor(extract(epoch from moment) * 1000) as bigint) as ms
                 order by place);
+            first_ms := moments[1];
+            -- The first search begins at the deleted row: reading other transactions' rows can cause serialization failures.
+            if lowest is null or greatest(deleted, first_ms) < lowest then
+                lowest := case when lowest is null then greatest(deleted, first_ms) else first_ms end;
+                search_from := lowest;
+            end if;
             -- Postgres plans this statement each time, so it leaves the grouping to the next.
             execute format($search$
                 select array_agg(row(aggregate_type, aggregate_id, event_type)::text), array_agg(id::text)
                 from %s as old where id::text >= $1 and id::text < $2 and {is_own_row}$search$, outbox)
                 into kept_events, kept_ids
-                using id_prefix || coalesce(last_search[2], moments[1]), id_prefix || moments[3];
+                using id_prefix || search_from, id_prefix || moments[3];
             if kept_ids is not null then
                 perform set_config(setting, concat(string_agg(hash || '=' || id || ';', ''), current_setting(setting, true)), true)
                 from (select to_hex(hashtextextended(event, outbox::bigint)), max(id collate "C")
@@ -68,13 +78,12 @@ begin
                     concat('outbox_relay.kept_', right(hash, 2)) as setting
                 group by setting;
             end if;
-            last_search := array[moments[1], moments[2], statement];
-            perform set_config(searched, array_to_string(last_search, ','), true);
+            perform set_config(searched, concat_ws(',', first_ms, lowest, moments[2], statement), true);
         end if;
 
         kept_id := split_part(split_part(current_setting(notes, true), event_key || '=', 2), ';', 1);
         -- A row from before the transaction isn't its own, even if it has updated that row.
-        if (deleted_ms >= last_search[1] and kept_id > old.id::text collate "C") is not true
+        if (deleted >= first_ms and kept_id > old.id::text collate "C") is not true
             or strpos(current_setting(notes), 'suspect=' || kept_id || ';') > 0 then
             return null;
         end if;
