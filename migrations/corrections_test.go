@@ -85,6 +85,7 @@ func TestOnlyCorrectionsAreRefused(t *testing.T) {
 		"all rows are deleted at the end":  addRow(1) + addRow(2) + addRow(3) + dropRow(1) + dropRow(2) + dropRow(3),
 		"that, with immediate constraints": checkNow + addRow(1) + addRow(2) + addRow(3) + dropRow(1) + dropRow(2) + dropRow(3),
 		"an earlier row is kept":           addRow(1) + addRow(2) + dropRow(2),
+		"that, after another delete":       addRowOf(withoutAggregateID, 3) + addRow(1) + addRow(2) + dropRow(3) + dropRow(2),
 		"another aggregate":                addRow(1) + dropRow(1) + addRowOf(`'order', 'o-2', 'paid'`, 2) + addRowOf(withoutAggregateID, 3),
 		"another aggregate type":           addRow(1) + dropRow(1) + addRowOf(`'invoice', 'o-1', 'paid'`, 2),
 		"another event type":               addRow(1) + dropRow(1) + addRowOf(`'order', 'o-1', 'shipped'`, 2),

@@ -125,7 +125,7 @@ func applyMigrations(ctx context.Context, cfg config.Config, options migrateOpti
 	}
 	targets := options.listTargets(tables)
 	if !options.subscribersReady {
-		check := newSubscriberCheck(tables, "run `outbox-relay migrate` for this database with --"+subscribersReadyFlag+". See "+readers.Page)
+		check := newSubscriberCheck(tables, "run `outbox-relay migrate` here as the owner, with --"+subscribersReadyFlag+". See "+readers.Page)
 		if err := check.Run(ctx, conn, targets); err != nil {
 			return err
 		}
