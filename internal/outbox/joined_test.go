@@ -21,6 +21,7 @@ func TestFaultOfAnotherTable(t *testing.T) {
 		`create rule hidden as on update to other.events do instead nothing`: `table "other"."events" has rule "hidden"`,
 		`alter table other.events drop column payload cascade`:               `table "other"."events" has no column payload`,
 		`alter publication outbox_relay drop table other.events; drop trigger check_outbox_insert on other.events;
+			drop trigger check_outbox_delete on other.events;
 			alter table other.events alter id type varchar`: `column "id" of table "other"."events" is of type character varying`,
 		`drop table other.outbox_relay_secret`:                                                       `table "other"."outbox_relay_secret" does not exist`,
 		`alter publication outbox_relay drop table other.events`:                                     `does not contain table "other"."events"`,
