@@ -24,7 +24,27 @@ var brokenHolds = []guardedFault{
 	},
 	{
 		fault{"holds: followers stay parked", pipeline + "holds_release.go", "for err == nil && len(unblocked) > 0 {", "for err == nil && len(unblocked) < 0 {"},
-		endToEnd("TestParkedEventHoldsItsAggregate"),
+		stories,
+	},
+	{
+		fault{"holds: deleted followers aren't reported", "checkpoint/holds_lost.go", "entry.State == record.Deleted", "false"},
+		endToEnd("TestDeletedFollowersAreReported"),
+	},
+	{
+		fault{"holds: published followers are reported as lost", "checkpoint/advance.go", "\tq.addPublishedFollowers(o.Items)\n", ""},
+		endToEnd("TestPublishedFollowersAreNotReported"),
+	},
+	{
+		fault{"holds: an event from before the hold is retried last", pipeline + "holds_rows.go", "h.publisher.kind() == retryKind", "false"},
+		stories,
+	},
+	{
+		fault{"holds: a refused release ends the session", pipeline + "holds_release.go", "\t\t\treturn pause, nil\n", "\t\t\treturn pause, err\n"},
+		stories,
+	},
+	{
+		fault{"retries: rows that don't fit are read at each scan", "internal/relay/housekeeping/retries.go", "; !isPostponed {", "; !isPostponed || true {"},
+		guard{"internal/relay/housekeeping", "TestUnfitRowsAreReadOnce"},
 	},
 }
 

@@ -46,6 +46,35 @@ var brokenRefills = []guardedFault{
 		endToEnd("TestRefillWaitsForUnrecordedEvents"),
 	},
 	{
+		fault{"refill: an old purge is undone", "internal/recovery/missing.go", "m.selectUpTo(m.Recent.OldUpTo)", "m.selectUpTo(0)"},
+		wholeHistories,
+	},
+	{
+		fault{"refill: a backup's list undoes a purge", "checkpoint/record/recent.go", "max(r.RestoredUpTo, earlier.LastRange().Last)", "earlier.LastRange().Last"},
+		guard{"internal/recovery", "TestJudgeMissing"},
+	},
+	{
+		fault{"refill: an unseen power cut counts as a deletion", "internal/recovery/missing.go", "case m.HidesRestarts:", "case false:"},
+		guard{"internal/recovery", "TestJudgeMissing"},
+	},
+	{
+		fault{"refill: a restarted server is believed", "internal/recovery/missing.go", "v.NeedsSamples = !m.IsSampled &&", "v.NeedsSamples = false &&"},
+		endToEnd("TestLossThatNATSStillCountsIsRefilled"),
+	},
+	{
+		fault{"refill: new events take the sequences that no row can fill", pipeline + "refill.go", "return batchRow{}, r.abandon()",
+			"return describeReplacement(lost, record.Message{Run: run}, nil), nil"},
+		stories,
+	},
+	{
+		fault{"refill: an emptied row is sent as the lost event", pipeline + "refill.go", "return row.Event.Checksum() != m.Checksum", "return false"},
+		stories,
+	},
+	{
+		fault{"refill: an event that no longer fits is sent", pipeline + "refill.go", " || !r.fits(row, run) {", " {"},
+		stories,
+	},
+	{
 		fault{"refill: the confirm delay runs out while the stream is away", recording + "confirm.go", "if r.isStreamInDoubt() {", "if false {"},
 		recorderStories,
 	},
