@@ -250,7 +250,8 @@ func (s *stream) first() uint64 {
 func (w *world) publish(m message, after uint64) window.Ack {
 	id, last := m.id, w.stream.last()
 	w.checkCommitted(m)
-	if m.isRefilled() && w.one(8) {
+	// The limit can also fall after the refill has read it.
+	if r := w.postgres.row(m.rowID()); r != nil && r.formerSequence == last+1 && len(m.payload) > loweredLimit && w.one(2) {
 		w.lowerLimit()
 	}
 	isTooLarge := w.mix.Large && !w.isLimitRaised && id == large || w.isLimitLowered && len(m.payload) > loweredLimit
