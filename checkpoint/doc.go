@@ -12,7 +12,7 @@
 //   - batch.go and backlog.go record which rows of the table are being published, and history.go the older
 //     checkpoints.
 //   - recent.go lists the messages of the last minutes, and lost.go those that must be sent again.
-//   - holds.go lists each aggregate's parked events.
+//   - holds.go lists each aggregate's parked events, and holds_lost.go finds the followers whose rows were deleted.
 //   - report.go, park.go and drop.go are for the commands of an operator.
 //   - tracker.go shares a tracker.Tracker, which decides what may be recorded, between goroutines.
 //
@@ -41,5 +41,6 @@
 //  3. It sends them with new ids, which the duplicate window doesn't drop (pipeline/refill.go). Each step of the checkpoint lists its
 //     messages as recent again, so a crash or a second power cut only repeats the matching.
 //
-// If the sequence has gone back, a repeat of a neighbour takes the place of a deleted row, or of a hole from an earlier cut.
+// If the sequence has gone back, a repeat of a neighbour takes the place of a row that can't be sent, or of a hole from an
+// earlier cut. If no row can be repeated, the refill is abandoned, and the relay stops.
 package checkpoint

@@ -14,5 +14,7 @@ comment on table {schema}.outbox_relay_holds is
     'The parked events of each aggregate, in commit order. Later events of that aggregate are parked behind them. The relay deletes an entry once its row is published or deleted.';
 comment on column {schema}.outbox_relay_holds.aggregate is
     'a digest of the aggregate''s type and id';
+comment on column {schema}.outbox_relay_holds.place is
+    'the order within the aggregate; negative for an event that was parked before the aggregate had a hold';
 comment on column {schema}.outbox_relay_holds.commit_lsn is
-    'with ordinal, the position of an event that was listed before the checkpoint reached it; otherwise null';
+    'null unless the event is an unpublished follower. With ordinal, its position if it was listed before the checkpoint reached it; otherwise 0/0';

@@ -14,4 +14,4 @@ comment on table {schema}.outbox_relay_lost is
 comment on column {schema}.outbox_relay_lost.refill is
     'the epoch in which the relay found the loss. A later loss is sent first, since its messages came before those that still wait';
 comment on column {schema}.outbox_relay_lost.run is
-    'with a null id, ''hole'' marks a sequence that was already empty when the stream went back past it. A repeat of another event fills it';
+    'with a null id, ''hole'' marks a sequence that was already empty when the stream went back past it, or whose event NATS has rejected. A repeat of another event fills it';

@@ -28,7 +28,9 @@ comment on column {schema}.outbox_relay_recent.ids is
 comment on column {schema}.outbox_relay_recent.runs is
     'the replay or sweep that sent each message, if any';
 comment on column {schema}.outbox_relay_recent.versions is
-    'the digest of each row as it was sent, where that is known';
+    'the digest of each row as it was sent, or else a checksum of its published columns, where that is known';
+comment on column {schema}.outbox_relay_recent.recorded_at is
+    'when the step was recorded; -infinity if the entry may come from a backup';
 comment on column {schema}.outbox_relay_recent.deleted is
     'sequences whose messages were removed by retention or on purpose, and are never sent again';
 comment on column {schema}.outbox_relay_recent.lost is

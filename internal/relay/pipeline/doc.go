@@ -14,7 +14,7 @@
 // barrier of their own.
 //
 // Followers are published from their rows, 1,000 at a time and in the list's order, until one is parked again. The pipeline searches
-// for free followers after each retry, and every 5 s while there are any.
+// for free followers after each retry, and every 5 s while there are any. A follower whose row is deleted is a lost event.
 //
 // # Following rows
 //
@@ -27,14 +27,22 @@
 // After a crash, a message belongs to an event by id and position. If it is gone, it had the version of its insert, unless the session
 // has stored another in outbox_relay_changes before sending (changes.go).
 //
-// # Events that aren't inserts in the slot
+// # Rows from the table
+//
+// Six jobs publish rows from the table. kinds.go has a value for each, which says how it differs from the others. All use the loop in
+// rows.go, and read with pages.go.
 //
 //   - Backfill: the slot's exported snapshot sees exactly the rows that the slot won't deliver. Their ids are listed once, in
 //     outbox_relay_backlog. The relay also backfills after a lost slot, or a change of the publication.
 //   - Retry and replay: a signed request passes through WAL, so the relay gets it in commit order.
 //   - Sweep (sweeper.go of package housekeeping): the slot catches up first, so that no row is sent by both.
-//   - outbox_emit writes a signed logical message only if a registered slot has been fully created, since such a slot delivers every
-//     later commit. Otherwise it inserts into outbox_relay_deferred, which the relay empties and emits in one transaction.
+//   - Release: see Holds.
+//   - Refill: the rows of lost messages are sent again, before any new event (refill.go).
 //
-// Rows that are read from the table are visible already, so at the commit gate they wait only for the synchronous standbys.
+// These rows are visible already, so at the commit gate they wait only for the synchronous standbys.
+//
+// # Events without a row
+//
+// outbox_emit writes a signed logical message only if a registered slot has been fully created, since such a slot delivers every
+// later commit. Otherwise it inserts into outbox_relay_deferred, which the relay empties and emits in one transaction.
 package pipeline

@@ -25,8 +25,8 @@
 //
 // # Lost messages
 //
-// A recent message that is missing below the stream's end is lost only if the server has restarted, and retention can't explain it
-// (missing.go of package recovery). Otherwise it was deleted on purpose. If the stream has unrecorded events, a session records them
+// A recent message that is missing below the stream's end is lost only if the server has restarted, and neither retention nor an
+// unwatched removal explains it (missing.go of package recovery). If the stream has unrecorded events, a session records them
 // before the refill, and sends nothing (loss.go). The same holds for events that a former relay stores just after the refill was recorded.
 //
 // # Messages that belong to no event

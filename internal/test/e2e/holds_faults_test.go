@@ -34,6 +34,7 @@ func TestDeletedFollowersAreReported(t *testing.T) {
 		h.requireProblem("stream_gap", lostFollowers, "ids "+followers[0]+", "+followers[2]+")")
 		r.WaitLog(lostFollowers)
 
+		h.expect(0, "", "wait")
 		h.acceptGaps()
 		h.requireNoProblem("stream_gap")
 	})
