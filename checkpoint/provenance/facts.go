@@ -19,8 +19,10 @@ type Facts struct {
 	DatabaseOID uint32 `json:"database_oid,omitempty"`
 	// SourceNames is nil until a session has recorded them.
 	SourceNames *SourceNames `json:"source_names,omitempty"`
-	Tables      []Table      `json:"tables,omitempty"`
-	Losses      []Loss       `json:"losses,omitempty"`
+	// MovedTo is where adopt has last declared that a copy of the database replaces its original, or nil.
+	MovedTo *Place  `json:"moved_to,omitempty"`
+	Tables  []Table `json:"tables,omitempty"`
+	Losses  []Loss  `json:"losses,omitempty"`
 	// Holes, ConsumersAhead and ConsumerWatch are the findings of package audit. Each has its own key, which an older release leaves alone.
 	Holes          []Hole          `json:"holes,omitempty"`
 	ConsumersAhead []ConsumerAhead `json:"consumers_ahead,omitzero"`

@@ -18,6 +18,7 @@ func (f Facts) checkCluster() error {
 		return &fault.Error{
 			What: fmt.Sprintf("the checkpoint was written by Postgres cluster %s and this is %s: the database was restored from a dump, upgraded or copied", cp.SystemID, server.SystemID),
 			Remedy: "check OUTBOX_POSTGRES_URL, and keep a test copy away from the original's NATS; " +
+				"if this is a new outbox, such as another tenant's, give it its own OUTBOX_SLOT, OUTBOX_STREAM and OUTBOX_SOURCE; " +
 				"if this cluster replaces the other one, run `outbox-relay adopt` with the credentials of a NATS administrator",
 			Shell: "outbox-relay adopt",
 		}

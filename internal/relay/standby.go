@@ -121,6 +121,9 @@ func (e *Examination) checkTakeoverInPostgres(ctx context.Context) (f recovery.F
 	if err != nil {
 		return f, nil, err
 	}
+	if err := e.CheckSource(ctx); err != nil {
+		return f, nil, err
+	}
 	clearance, err := startup.CheckRowsAsSpare(ctx, e.conns, plan)
 	return f, clearance, err
 }

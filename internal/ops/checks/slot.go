@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
@@ -198,9 +200,12 @@ func judgeCheckpoint(ctx context.Context, f *facts.Set) (Result, error) {
 	}
 	plan, refusal := decideInPostgres(start)
 	cp := start.Checkpoint
-	switch {
-	case refusal != nil:
+	if refusal != nil {
 		return report(fault.Of(refusal)), nil
+	}
+	switch err := checkSource(ctx, f); {
+	case err != nil:
+		return sortError(err, "")
 	case plan.Missed != "":
 		return adviseStart(plan.Missed), nil
 	case cp == nil:
@@ -213,6 +218,20 @@ func judgeCheckpoint(ctx context.Context, f *facts.Set) (Result, error) {
 		}
 	}
 	return pass("%s, at %s/%d, %s", cp.Phase, cp.Position.Commit, cp.Position.Number(), figure.Place(cp.Stream, fmt.Sprint(cp.Sequence))), nil
+}
+
+// checkSource returns the fault with which a start would refuse to choose the source. A running relay has recorded its choice.
+func checkSource(ctx context.Context, f *facts.Set) error {
+	if f.HasRunningRelay(ctx) {
+		return nil
+	}
+	if system, _ := f.System(ctx); system.ID == "" { // the check "replication" reports why
+		return nil
+	}
+	_, err := facts.Ask(ctx, f, func(ctx context.Context, _ *pgx.Conn) (struct{}, error) {
+		return struct{}{}, f.Examination.CheckSource(ctx)
+	})
+	return err
 }
 
 // adviseStart warns of missed events that the next start recovers by itself.

@@ -39,8 +39,20 @@ func (p Plan) Has(action Action) bool {
 	return slices.ContainsFunc(p.Steps, func(s Step) bool { return s.Action == action })
 }
 
+// OnlyKeepsSource reports whether the plan leaves the checkpoint, the slot and the stream to the relay's next start.
+func (p Plan) OnlyKeepsSource() bool { return len(p.Steps) == 1 && p.Has(KeepSource) }
+
 // Decide returns the plan, or an error whose remedy leads to a plan.
 func Decide(f Facts, r Request) (Plan, error) {
+	plan, err := f.planCheckpoint(r)
+	if err == nil && f.DoubtfulSource != "" {
+		plan.Steps = append(f.describeSteps(0, KeepSource), plan.Steps...)
+	}
+	return plan, err
+}
+
+// planCheckpoint returns the plan for the checkpoint, the slot and the stream.
+func (f Facts) planCheckpoint(r Request) (Plan, error) {
 	if err := CheckMode(f.Stream.Name, r.Flags); err != nil {
 		return Plan{}, err
 	}
@@ -142,6 +154,9 @@ func (f Facts) needsHandOver(needed Flags) bool {
 // decideWithoutCheckpoint plans steps only for --start-over. They drop the slot. Without a backfill, they also create a new
 // slot and a checkpoint if the stream exists.
 func (f Facts) decideWithoutCheckpoint(flags Flags) (Plan, error) {
+	if f.DoubtfulSource != "" && !f.Slot.Exists && !f.Move.Owner {
+		return Plan{}, nil // The copy has another slot's checkpoint, and this slot's first start needs only the source.
+	}
 	if !flags.HasAny(StartOver) || !f.Slot.Exists {
 		if flags == 0 || flags == StreamLost || flags == SkipMissed && f.Slot.Exists {
 			return Plan{}, f.refuseWithoutCheckpoint()

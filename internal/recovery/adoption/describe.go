@@ -20,6 +20,9 @@ func (f Facts) describe(action Action, silence time.Duration) string {
 	s := f.Stream
 	cp := f.Checkpoint
 	switch action {
+	case KeepSource:
+		return fmt.Sprintf("keep the source %s: this is right only if this database REPLACES the one that has published with it. "+
+			"A new outbox, such as another tenant's, needs its own OUTBOX_SOURCE instead, or inboxes drop its events as repeats", f.DoubtfulSource)
 	case CheckSilence:
 		return fmt.Sprintf("check that nobody publishes to stream %s, by watching it for %s", s.Name, silence)
 	case TakeStream:

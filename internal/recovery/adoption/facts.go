@@ -15,6 +15,8 @@ type Facts struct {
 	Stream     Stream
 	// IsInterrupted is true if an earlier command has begun a takeover for this cluster, and hasn't finished it.
 	IsInterrupted bool
+	// DoubtfulSource is the source of the outbox's earlier events, if a start can't tell whether to keep it. Otherwise it is empty.
+	DoubtfulSource string
 	// ConsumersAhead describes each consumer whose position is beyond the end of its stream.
 	ConsumersAhead []string
 }

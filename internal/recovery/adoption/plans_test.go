@@ -73,6 +73,7 @@ var factEdits = map[string]func(*Facts){
 	"rows":           func(f *Facts) { f.Database.FollowsRows = true },
 	"empty":          func(f *Facts) { f.Stream.Last = 0 },
 	"in-use":         func(f *Facts) { f.Stream.InUse = errors.New("another outbox publishes") },
+	"other-source":   func(f *Facts) { f.DoubtfulSource = "/acme/relay" },
 	"consumer-ahead": func(f *Facts) { f.ConsumersAhead = []string{"a consumer is ahead"} },
 }
 

@@ -14,7 +14,8 @@ type Action int
 
 // Facts.describe explains each action.
 const (
-	CheckSilence Action = iota
+	KeepSource Action = iota
+	CheckSilence
 	TakeStream
 	// AnnounceLoss records only the intention, which RecordLoss confirms.
 	AnnounceLoss

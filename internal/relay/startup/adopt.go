@@ -35,6 +35,7 @@ type Adoption struct {
 	// found has the facts that the exported fields lack. Findings combines both.
 	found   adoption.Facts
 	lineage lineage
+	source  sourceChoice
 	// earlier is what adopt commands have recorded since the relay's last start.
 	earlier provenance.Adopted
 	// hasClaimed is true once Apply has claimed the checkpoint. A second call then accepts the writes of the first.
@@ -111,6 +112,10 @@ func (a *Adoption) Apply(ctx context.Context, begin func(step string)) error {
 		return err
 	}
 	if err := a.claimUnchanged(ctx, plan); err != nil {
+		return err
+	}
+	// Every plan declares a move, even if the source is the same either way: the slot or the database can still get another name.
+	if err := a.keepSource(ctx); err != nil {
 		return err
 	}
 	steps := plan.Steps

@@ -16,6 +16,7 @@ import (
 
 // actions has the function that carries out each action of a plan.
 var actions = map[adoption.Action]func(*Adoption, context.Context) error{
+	adoption.KeepSource:           func(*Adoption, context.Context) error { return nil }, // Apply has done that.
 	adoption.CheckSilence:         (*Adoption).checkSilence,
 	adoption.TakeStream:           (*Adoption).takeStream,
 	adoption.AnnounceLoss:         (*Adoption).announceLoss,

@@ -37,7 +37,7 @@ func (a *Adoption) Findings() adoption.Facts {
 func (a *Adoption) Reread(ctx context.Context) error {
 	a.found = adoption.Facts{}
 	a.Move = adoption.Move{}
-	return endpoints.InOrder(ctx, a.readDatabase, a.readStream, a.readSlot, a.readMessages)
+	return endpoints.InOrder(ctx, a.readDatabase, a.readSource, a.readStream, a.readSlot, a.readMessages)
 }
 
 func (a *Adoption) readDatabase(ctx context.Context) (err error) {

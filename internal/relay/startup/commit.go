@@ -23,7 +23,7 @@ func commit(ctx context.Context, e *endpoints.Conns, p preparation, a acquisitio
 	if err := recordGaps(ctx, e, a.slot.latest); err != nil {
 		return Point{}, err
 	}
-	source, err := recordSource(ctx, e)
+	source, err := recordSource(ctx, e, p.source)
 	if err != nil {
 		return Point{}, err
 	}

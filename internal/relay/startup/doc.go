@@ -16,6 +16,9 @@
 // If the checkpoint is older than the server's start or timeline, the start first asks through NATS whether another relay reads from
 // another server and publishes to its stream (original.go, and original.go of package sink).
 //
+// A copy has the names in the source of its original's events. If they aren't its own, the start stops until the operator has said
+// whether the copy is the same outbox (source.go).
+//
 // # A lost or unreadable slot
 //
 // After a lost slot, the relay records what the stream has, recreates the slot, waits for late copies, and backfills.
@@ -57,6 +60,7 @@
 //	  privileges
 //	slot, checkpoint and stream (recovery.Decide);     yes                           yes
 //	  another outbox in the stream
+//	a copy with another outbox's source                yes                           yes
 //	rows of former settings                            yes                           yes
 //	pending rows at the first start with "rows"        if they stay pending for 4 s  the same; without a running relay,
 //	                                                                                   it warns of any pending row

@@ -11,6 +11,7 @@ import (
 // preparation is the result of prepare.
 type preparation struct {
 	created createdSlot
+	source  sourceChoice
 	// arrivals says where the stream ended when this start first read it.
 	arrivals arrivals
 	// hasWaived is true if a refusal of old pending rows became a warning, because this relay passed the same check as a spare.
@@ -33,13 +34,17 @@ func prepare(ctx context.Context, e *endpoints.Conns, past *Past, backfillAll bo
 	if err != nil {
 		return preparation{}, err
 	}
+	source, err := chooseSource(ctx, e)
+	if err != nil {
+		return preparation{}, err
+	}
 	if e.Stream, err = e.OpenStream(ctx, facts.Checkpoint); err != nil {
 		return preparation{}, err
 	}
 	if err := checkOriginalStopped(ctx, e, past, facts); err != nil {
 		return preparation{}, err
 	}
-	p := preparation{arrivals: arrivals{after: e.Stream.Last, latest: time.Now()}, reusedIDs: reusedIDLog{}, inspections: &inspectionTimer{}}
+	p := preparation{source: source, arrivals: arrivals{after: e.Stream.Last, latest: time.Now()}, reusedIDs: reusedIDLog{}, inspections: &inspectionTimer{}}
 	if facts.Checkpoint == nil {
 		if err := checkFirstRun(ctx, e, backfillAll); err != nil {
 			return preparation{}, err

@@ -63,7 +63,7 @@ var brokenDefaults = []guardedFault{
 		endToEnd("TestCloneStopsBesideAQuietOriginal"),
 	},
 	{
-		fault{"defaults: the source follows the database's name", startup + "source.go", "source := configured.Expand(names)", "_ = names\n\tsource := configured.Expand(today)"},
+		fault{"defaults: the source follows the database's name", startup + "source.go", "source := configured.Expand(names)", "source := configured.Expand(c.today)"},
 		endToEnd("TestSourceOutlastsARenameOfTheDatabase"),
 	},
 	{
