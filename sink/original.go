@@ -1,33 +1,52 @@
 package sink
 
 // A copy of the database has the same identity as its original, so its relay must find out whether the original's relay is still
-// running. Relays may publish nothing but events and JetStream's requests. But they choose the reply subject of a request, and may
-// subscribe to all reply subjects. So one relay signals another by having JetStream answer on a subject that the other listens on.
+// running. Relays may publish nothing but events and requests to the server. But they choose the reply subject of a request, and may
+// subscribe to all reply subjects. So one relay signals another by having the server answer on a subject that the other listens on.
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
+	"outbox-relay/internal/fault"
 	"outbox-relay/sink/route"
+	"outbox-relay/sink/streamview"
 )
 
 const (
 	// originalQuestions is how many times FindOriginal asks. In a cluster, the first answer is lost if our subscription hasn't
 	// reached every server yet.
 	originalQuestions = 2
-	// originalWait is how long each answer may take, after the question has reached our own connection.
+	// originalWait is how long each answer may take, in addition to the time on its way.
 	originalWait = 300 * time.Millisecond
 )
 
-// signalSubject returns the subject of a question or an answer. server is the asking relay's name for its Postgres server.
+// Identity tells a relay's rivals from the other relays that have its origin and destination. Each field is one token of a subject.
+type Identity struct {
+	// Server is the same for all relays of one running Postgres server, and differs on each copy of that server.
+	Server string
+	// Outbox is the same for an outbox and its copies, and differs for an outbox that was set up separately. If it is empty, this relay
+	// counts as the original of every relay on another server.
+	Outbox string
+}
+
+// signalSubject returns the subject of a question or an answer. server is the asking relay's Identity.Server.
 func (c *Client) signalSubject(kind, server string) string {
 	return c.config.InboxPrefix + ".original." + c.config.Stream.Origin() + "." + c.digestDestination() + "." + kind + "." + server
+}
+
+// answerSubject returns the subject on which a relay of this outbox tells the asker that it is running. outbox may be empty.
+func (c *Client) answerSubject(asker, outbox string) string {
+	return strings.TrimSuffix(c.signalSubject("running", asker)+"."+outbox, ".")
 }
 
 // digestDestination identifies where the events go. A copy that publishes elsewhere is no rival of its original.
@@ -40,26 +59,32 @@ func (c *Client) digestDestination() string {
 	return hex.EncodeToString(sum[:4])
 }
 
-// signalRequest returns a request that changes nothing, and that the relay's user may make in its stream mode.
-func (c *Client) signalRequest() string {
+// harmlessRequest returns a request to JetStream that changes nothing, and that the relay's user may make in its stream mode.
+func (c *Client) harmlessRequest() string {
 	if c.config.Stream.Name == route.AnyStream {
-		return c.api + "STREAM.NAMES"
+		return "STREAM.NAMES"
 	}
-	return c.api + "STREAM.INFO." + c.config.Stream.Name
+	return "STREAM.INFO." + c.config.Stream.Name
 }
 
-// signal makes JetStream publish a message on the subject.
+// signal makes NATS publish a message on the subject. It sends two requests, since neither works everywhere.
+//
+// The permission for UserInfoSubject is optional. JetStream's answer comes from a leader, which can be another server than ours.
+// Before nats-server 2.12, our server doesn't pass such an answer on to the rest of its cluster, since it has crossed one route already.
+// Our own server answers UserInfoSubject, so that reaches all of them.
+//
+// Source: pmrAllowSendFromRouteToRoute in processServiceImport, in nats-server's server/client.go.
 func (c *Client) signal(subject string) error {
-	return c.nc.PublishRequest(c.signalRequest(), subject, nil)
+	return errors.Join(c.nc.PublishRequest(streamview.UserInfoSubject, subject, nil), c.nc.PublishRequest(c.api+c.harmlessRequest(), subject, nil))
 }
 
-// AnswerCopies answers FindOriginal of the relays that read from another Postgres server than the named one, until stop is called.
-// It answers only while isAlive returns true. The name must be one token of a subject.
-func (c *Client) AnswerCopies(server string, isAlive func() bool) (stop func(), _ error) {
+// AnswerCopies answers FindOriginal of the relays that read from another Postgres server, until stop is called. It answers only
+// while isAlive returns true.
+func (c *Client) AnswerCopies(own Identity, isAlive func() bool) (stop func(), _ error) {
 	prefix := c.signalSubject("ask", "")
 	questions, err := c.nc.Subscribe(prefix+"*", func(question *nats.Msg) {
-		if asker := strings.TrimPrefix(question.Subject, prefix); asker != server && isAlive() {
-			_ = c.signal(c.signalSubject("running", asker)) // The asker repeats its question.
+		if asker := strings.TrimPrefix(question.Subject, prefix); asker != own.Server && isAlive() {
+			_ = c.signal(c.answerSubject(asker, own.Outbox)) // The asker repeats its question.
 		}
 	})
 	if err != nil {
@@ -71,52 +96,48 @@ func (c *Client) AnswerCopies(server string, isAlive func() bool) (stop func(), 
 	}, nil
 }
 
-// FindOriginal reports whether a relay of this outbox is reading from another Postgres server than the named one, and
-// publishes to the same stream or subjects.
-func (c *Client) FindOriginal(ctx context.Context, server string) (isRunning bool, _ error) {
-	ctx, stop := c.denials.watch(ctx, c.signalRequest(), c.withoutDomain(c.signalRequest()))
-	defer stop()
-	question := c.signalSubject("ask", server)
-	signals := make(chan *nats.Msg, 16)
-	for _, subject := range []string{question, c.signalSubject("running", server)} {
-		subscription, err := c.nc.ChanSubscribe(subject, signals)
+// FindOriginal reports whether a relay of this outbox is reading from another Postgres server, and publishes to the same stream or
+// subjects. It returns an error if no relay has answered, and JetStream hasn't either: the question may then have reached nobody.
+func (c *Client) FindOriginal(ctx context.Context, own Identity) (isRunning bool, err error) {
+	answers := make(chan *nats.Msg, 16)
+	for _, outbox := range slices.Compact([]string{"", own.Outbox}) {
+		subject := c.answerSubject(own.Server, outbox)
+		subscription, err := c.nc.ChanSubscribe(subject, answers)
 		if err != nil {
 			return false, fmt.Errorf("subscribe to %s: %w", subject, err)
 		}
 		defer func() { _ = subscription.Unsubscribe() }()
 	}
 	for range originalQuestions {
-		asked := time.Now()
-		if err := c.signal(question); err != nil {
-			return false, fmt.Errorf("ask for other relays: %w", err)
-		}
-		if isRunning, err := awaitOriginal(ctx, signals, question, asked); isRunning || err != nil {
-			return isRunning, err
+		if isRunning, err = c.askForOriginal(ctx, own, answers); isRunning || err != nil {
+			break
 		}
 	}
-	return false, nil
+	return isRunning, fault.Wrap(err, "ask for other relays")
 }
 
-// awaitOriginal waits for the answer to one question. The asker hears its own question, too, which shows how long a signal takes.
-func awaitOriginal(ctx context.Context, signals <-chan *nats.Msg, question string, asked time.Time) (isRunning bool, _ error) {
-	timer := time.NewTimer(requestTimeout)
-	defer timer.Stop()
-	silence := fmt.Errorf("ask for other relays: %w", nats.ErrTimeout)
-	for {
-		select {
-		case <-ctx.Done():
-			return false, context.Cause(ctx)
-		case <-timer.C:
-			return false, silence
-		case signal := <-signals:
-			if signal.Subject != question {
-				return true, nil
-			}
-			if isNoResponders(signal) {
-				return false, fmt.Errorf("ask for other relays: %w", nats.ErrNoResponders)
-			}
-			silence = nil
-			timer.Reset(originalWait + 2*time.Since(asked))
-		}
+// askForOriginal asks once, and waits for an answer. A request to JetStream shows how long a signal takes.
+func (c *Client) askForOriginal(ctx context.Context, own Identity, answers <-chan *nats.Msg) (isRunning bool, _ error) {
+	mayAskServer, stop := c.denials.watch(ctx, streamview.UserInfoSubject)
+	defer stop()
+	asked := time.Now()
+	if err := c.signal(c.signalSubject("ask", own.Server)); err != nil {
+		return false, err
 	}
+	_, unanswered := c.request(ctx, c.harmlessRequest(), "")
+	deadline := asked.Add(originalWait + 3*time.Since(asked))
+	if unanswered != nil { // Only the request to our own server can have carried the question.
+		ctx = mayAskServer
+		deadline = asked.Add(originalWait)
+	}
+	select {
+	case <-answers:
+		return true, nil
+	case <-time.After(time.Until(deadline)):
+	case <-ctx.Done():
+	}
+	if len(answers) > 0 {
+		return true, nil
+	}
+	return false, cmp.Or(unanswered, context.Cause(ctx))
 }

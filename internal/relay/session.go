@@ -230,7 +230,7 @@ func (s *session) readSlot(ctx context.Context, stop context.CancelCauseFunc) er
 	if err := s.gate.Open(ctx); err != nil && ctx.Err() == nil {
 		return err
 	}
-	stopAnswering, err := s.conns.Client.AnswerCopies(startup.IdentifyServer(s.conns.System), s.hasLivingDatabase)
+	stopAnswering, err := s.conns.Client.AnswerCopies(s.conns.Identity, s.hasLivingDatabase)
 	if err != nil {
 		return err
 	}

@@ -41,7 +41,7 @@ type Stream struct {
 	// gets has a token for each request for a message, whose answer can be as large as the server allows. Copies share it.
 	gets     *semaphore.Weighted
 	parallel int    // how many tokens there are
-	origin   string // see OfOrigin
+	origin   Origin // see OfOrigin
 	keeps    int    // bytes of a payload that are kept; 0: all
 
 	noConsumer error // why the last attempt to create the temporary consumer failed
@@ -168,17 +168,4 @@ func (s *Stream) Named(name string) *Stream {
 	other := *s
 	other.Name = name
 	return &other
-}
-
-// OfOrigin returns a reader whose searches find only the events of one outbox, since those that share a stream can have equal ids. An empty
-// origin stands for all.
-func (s *Stream) OfOrigin(origin string) *Stream {
-	filtered := *s
-	filtered.origin = origin
-	return &filtered
-}
-
-// IsSought reports whether the message has the origin of OfOrigin.
-func (s *Stream) IsSought(m *Message) bool {
-	return s.origin == "" || m.Header.Get("Outbox-Origin-Id") == s.origin
 }

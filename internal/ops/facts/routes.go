@@ -27,8 +27,8 @@ type Routes struct {
 	Expected []string
 	// Unreadable has those of our streams that the user can't read. They aren't among Names.
 	Unreadable []string
-	// Origin is in each message of this outbox. It is empty if the streams have no other outbox's messages.
-	Origin   string
+	// Origin describes the messages of this outbox. It is zero if the streams have no other outbox's messages.
+	Origin   streamview.Origin
 	Mappings []route.Mapping
 	Samples  []Sample
 	// Subjects has the present subjects of each readable stream that has acknowledged events. A deleted stream has none.
@@ -73,11 +73,15 @@ func (r *reader) findRoutes(ctx context.Context) (Routes, error) {
 		return routes, err
 	}
 	if cp := progress.Checkpoint; cp != nil {
-		routes.Origin = sink.StreamConfig{SystemID: cp.SystemID, Slot: s.Settings.Relay.Table.Slot}.Origin()
+		routes.Origin.ID = sink.StreamConfig{SystemID: cp.SystemID, Slot: s.Settings.Relay.Table.Slot}.Origin()
 	}
 	record, err := s.Record(ctx)
 	if err != nil {
 		return routes, err
+	}
+	if names := record.SourceNames; names != nil {
+		routes.Origin.Source = s.Settings.Relay.Source.Expand(provenance.SourceNames{Database: "{database}", Slot: names.Slot})
+		routes.Origin.Database = names.Database
 	}
 	samples, _ := s.Samples(ctx) // other checks report a table that can't be read
 	err = s.AskNATS(ctx, func(ctx context.Context, client *sink.Client) error {

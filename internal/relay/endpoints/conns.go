@@ -47,6 +47,8 @@ type Conns struct {
 	Client *sink.Client
 	// Stream is the stream's state from which a start or an adoption works. Only package startup sets it.
 	Stream sink.Stream
+	// Identity is that with which a session answers the relays of copies of its database. Only package startup sets it.
+	Identity sink.Identity
 }
 
 // New returns a Conns whose connections are not open yet.

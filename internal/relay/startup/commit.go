@@ -30,6 +30,9 @@ func commit(ctx context.Context, e *endpoints.Conns, p preparation, a acquisitio
 	if err := recordFacts(ctx, e); err != nil {
 		return Point{}, err
 	}
+	if e.Identity, err = readIdentity(ctx, e); err != nil {
+		return Point{}, err
+	}
 	backlog, err := beginBackfill(ctx, e, a, p.created, d.backlog)
 	if err != nil {
 		return Point{}, err

@@ -4,8 +4,12 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
@@ -14,14 +18,35 @@ import (
 	"outbox-relay/internal/recovery"
 	"outbox-relay/internal/relay/endpoints"
 	"outbox-relay/replication"
+	"outbox-relay/sink"
 )
 
 // originalGrace is how long the relay of the original may keep answering. After a failover, it stops within that time.
 const originalGrace = 30 * time.Second
 
-// IdentifyServer returns a name that all relays of one running Postgres server agree on, and that no copy of that server has.
-func IdentifyServer(system replication.System) string {
-	sum := sha256.Sum256([]byte(system.Started))
+// readIdentity returns what tells this relay's original or copy from other relays.
+//
+// Servers that come from one image have the same system identifier, and their databases can have the same names and OIDs. So only the
+// time of a relay's first start tells their outboxes apart. That matters with OUTBOX_STREAM_MODE=any. With "own", any other relay of the
+// stream is a rival.
+func readIdentity(ctx context.Context, e *endpoints.Conns) (sink.Identity, error) {
+	identity := sink.Identity{Server: digestToken(e.System.Started)}
+	if !usesAnyStream(e) {
+		return identity, nil
+	}
+	recorded, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return identity, nil
+	}
+	if err == nil && !recorded.StartedAt.IsZero() {
+		identity.Outbox = digestToken(recorded.StartedAt.UTC().Format(time.RFC3339Nano))
+	}
+	return identity, err
+}
+
+// digestToken returns one token of a subject.
+func digestToken(text string) string {
+	sum := sha256.Sum256([]byte(text))
 	return hex.EncodeToString(sum[:8])
 }
 
@@ -42,13 +67,11 @@ func checkOriginalStopped(ctx context.Context, e *endpoints.Conns, past *Past, f
 	if past.Streamed || hasNeverPublished || !mayBeUnusedCopy(f, e.System) {
 		return nil
 	}
-	server := IdentifyServer(e.System)
-	isRunning, err := e.Client.FindOriginal(ctx, server)
-	if err != nil && ctx.Err() == nil && usesAnyStream(e) { // That mode needs no access to JetStream's API.
-		e.Report.Log.Info("continuing without asking whether a relay reads from another copy of this database", "error", err)
-		return nil
+	identity, err := readIdentity(ctx, e)
+	if err != nil {
+		return err
 	}
-	if !isRunning {
+	if isRunning, err := findOriginal(ctx, e, identity); !isRunning {
 		return err
 	}
 	e.Report.Board.Raise(problem.SlowStart, problem.PauseSubject,
@@ -57,12 +80,22 @@ func checkOriginalStopped(ctx context.Context, e *endpoints.Conns, past *Past, f
 	defer e.Report.Board.Clear(problem.SlowStart, problem.PauseSubject)
 	began := time.Now()
 	return wait.Until(ctx, time.Second, func() (bool, error) {
-		isRunning, err := e.Client.FindOriginal(ctx, server)
+		isRunning, err := findOriginal(ctx, e, identity)
 		if isRunning && time.Since(began) > originalGrace {
 			return false, refuseCopy(e, "a relay is still running on another copy of this database, and has answered through NATS")
 		}
 		return !isRunning, err
 	})
+}
+
+// findOriginal asks through NATS. With OUTBOX_STREAM_MODE=any, a failure counts as no answer: that mode needs no access to JetStream's API.
+func findOriginal(ctx context.Context, e *endpoints.Conns, identity sink.Identity) (isRunning bool, _ error) {
+	isRunning, err := e.Client.FindOriginal(ctx, identity)
+	if err != nil && ctx.Err() == nil && usesAnyStream(e) {
+		e.Report.Log.Info("continuing without knowing whether a relay reads from another copy of this database", "error", err)
+		return false, nil
+	}
+	return isRunning, err
 }
 
 // refuseCopy returns the error for a database whose original is still in use. evidence says how that is known.

@@ -187,3 +187,41 @@ func TestCloneWithItsOwnStreamIsNoRival(t *testing.T) {
 		t.Error("the original has waited for the clone")
 	}
 }
+
+// Both servers have the same system identifier, and even their databases and slots have the same names and OIDs.
+func TestServiceFromTheSameImageIsNoClone(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	shop := setupFreshOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	shop.useAnyStream(jetstream.StreamConfig{})
+	billing := shop.startCopy(shop.takeSnapshot(""))
+	shop.streaming()
+	ids := billing.pastRun(1)
+	billing.must(billing.cluster.Stop(t.Context(), pgserver.Fast))
+	billing.must(billing.cluster.Restart(t.Context()))
+	billing.sql = billing.connect()
+
+	r := billing.start()
+	testenv.Eventually(t, "the relay to stream", func() bool {
+		if strings.Contains(r.Logs(), "another copy") {
+			t.Fatal("the relay takes the other service for its original")
+		}
+		return strings.Contains(r.Logs(), "msg=streaming")
+	})
+	billing.requireStream(append(ids, billing.insert(1)...))
+}
+
+// During a rolling deploy, the original can still run a release whose answer names no outbox.
+func TestCloneHearsAnOriginalOfRelease130(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupFreshOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b.useAnyStream(jetstream.StreamConfig{})
+	b.pastRun(1)
+	clone := b.startCopy(b.takeSnapshot(""))
+	testenv.StartBinary(t, testenv.ReleaseBinary(t, "07a2b110"), b.asRelay(b.with()), "run").WaitLog("msg=streaming")
+	b.requireStatus("published", b.insert(1))
+	clone.start().WaitLog("for it to stop")
+}

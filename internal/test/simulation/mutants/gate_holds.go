@@ -59,7 +59,7 @@ var brokenDefaults = []guardedFault{
 		endToEnd("TestLoadedRowsAreNotNewEvents"),
 	},
 	{
-		fault{"defaults: the original's relay doesn't answer a clone's", "sink/original.go", "asker != server && isAlive()", "asker == server && isAlive()"},
+		fault{"defaults: the original's relay doesn't answer a clone's", "sink/original.go", "asker != own.Server && isAlive()", "asker == own.Server && isAlive()"},
 		endToEnd("TestCloneStopsBesideAQuietOriginal"),
 	},
 	{
