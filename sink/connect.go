@@ -106,6 +106,7 @@ type Client struct {
 	absence             absence
 	restarts            restartSigns
 	denials             denialWatch
+	streams             streamview.Memory
 
 	causes causes
 }
@@ -280,7 +281,7 @@ func (c *Client) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 	if errors.Is(err, nats.ErrPermissionViolation) {
 		c.denials.noteViolation(err)
 		text := err.Error()
-		optional := []string{"API." + directGet, "API.CONSUMER.LIST.", streamview.UserInfoSubject, streamview.TestToken}
+		optional := []string{"API." + directGet, "API.CONSUMER.LIST.", streamview.ConsumerName, streamview.UserInfoSubject, streamview.TestToken}
 		if c.config.Stream.Name == route.AnyStream {
 			optional = append(optional, `"$JS.`) // the lookups report their own failures
 		}

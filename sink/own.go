@@ -16,7 +16,7 @@ var ErrOwner = errors.New("belongs to another relay")
 // half a minute, and stops. The rest of the configuration stays as it is, also what this client doesn't know
 // of it. Without the permission to update the stream, the error is a *fault.Error with the command.
 func (c *Client) Own(ctx context.Context, owner StreamConfig) error {
-	err := streamview.New(c.nc, c.api, owner.Name, c.call, c.sendForView).Update(ctx, map[string]string{metaSystem: owner.SystemID, metaSlot: owner.Slot}, nil)
+	err := streamview.New(c.link(c.call), owner.Name).Update(ctx, map[string]string{metaSystem: owner.SystemID, metaSlot: owner.Slot}, nil)
 	if errors.As(err, new(*DeniedError)) {
 		shell := owner.OwnCommand()
 		return &fault.Error{What: fmt.Sprintf("the relay's user may not update stream %s", owner.Name), Cause: err, Shell: shell,

@@ -99,6 +99,13 @@ func (c *Client) explainGone(ctx context.Context, was Stream, tail []window.Mess
 
 // completeBlock fills the empty elements of block from the stream's leader. block[0] is the message at the sequence after+1.
 func (c *Client) completeBlock(ctx context.Context, s Stream, after uint64, block []window.Message) error {
+	err := c.View().Named(s.Name).Prefetch(ctx, max(after+1, s.First), after+uint64(len(block)), func(m *streamview.Message) error {
+		block[m.Sequence-after-1] = c.describeRaw(m)
+		return nil
+	})
+	if err != nil {
+		return c.classifyReadError(ctx, err)
+	}
 	room := semaphore.NewWeighted(tailBytes)
 	g, ctx := errgroup.WithContext(ctx)
 	for i := range block {
@@ -139,6 +146,8 @@ type seen struct {
 	tail   []window.Message
 }
 
+func (s *seen) noteSize(bytes int) { s.size.Store(max(int64(bytes), s.size.Load()*7/8)) }
+
 // recall returns the cached message at m's sequence if that message has since been removed from the stream. Otherwise it returns m.
 func (s *seen) recall(stream time.Time, m window.Message) window.Message {
 	s.mu.Lock()
@@ -165,22 +174,43 @@ func (s *seen) remember(stream time.Time, tail []window.Message) {
 // Gone reports whether err says that the stream contains no message at the requested sequence.
 func Gone(err error) bool { return errors.Is(err, errGone) }
 
-// MessageID reads the id of the message at a sequence from the stream's leader. The id is empty if the message has none. If the
+// MessageID reads the id of the message at a sequence. The id is empty if the message has none. If the
 // stream no longer contains the message, Gone(err) is true.
 func (c *Client) MessageID(ctx context.Context, stream string, sequence uint64) (string, error) {
 	m, err := c.message(ctx, stream, sequence)
 	return m.ID, err
 }
 
-// message reads the message at a sequence from the stream's leader. It returns errGone if the stream no longer contains that message.
-func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m window.Message, err error) {
+// message reads the message at a sequence. It returns errGone if the stream's leader no longer has that message. Behind a leaf node,
+// a message can come from a replica.
+func (c *Client) message(ctx context.Context, stream string, sequence uint64) (window.Message, error) {
+	view := c.View().Named(stream)
+	raw, err := view.ReadRaw(ctx, sequence)
+	if err != nil {
+		return window.Message{}, c.classifyReadError(ctx, fmt.Errorf("read message %d of stream %s: %w", sequence, stream, err))
+	}
+	if raw != nil {
+		c.seen.noteSize(len(raw.Payload))
+		return c.describeRaw(raw), nil
+	}
+	m, err := c.askLeaderForMessage(ctx, stream, sequence)
+	return m, view.ExplainSilence(err)
+}
+
+// describeRaw copies each value, since a substring would keep the whole header block in memory.
+func (c *Client) describeRaw(m *streamview.Message) window.Message {
+	copyHeader := func(name string) string { return strings.Clone(m.Header.Get(name)) }
+	return c.describeMessage(m.Sequence, strings.Clone(m.Subject), m.Stored, copyHeader, m.Payload)
+}
+
+func (c *Client) askLeaderForMessage(ctx context.Context, stream string, sequence uint64) (m window.Message, err error) {
 	asking, cancel := c.patient(ctx, true)
 	defer cancel()
 	reply, err := c.nc.RequestWithContext(asking, c.api+"STREAM.MSG.GET."+stream, fmt.Appendf(nil, `{"seq":%d}`, sequence))
 	if err != nil {
 		return m, fmt.Errorf("read message %d of stream %s: %w", sequence, stream, err)
 	}
-	c.seen.size.Store(max(int64(len(reply.Data)), c.seen.size.Load()*7/8))
+	c.seen.noteSize(len(reply.Data))
 	var answer struct {
 		Error   *jetstream.APIError `json:"error"`
 		Message struct {

@@ -11,12 +11,12 @@ import (
 	"context"
 	"fmt"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/sink/streamview"
 	"outbox-relay/sink/window"
 )
 
@@ -94,7 +94,5 @@ func (c *Client) parseDirect(stream string, reply *nats.Msg) (m window.Message, 
 	if badSequence != nil || badTime != nil || subject == "" || added(jetstream.StreamHeader) != stream || added("Nats-Num-Pending") == "" {
 		return m, false
 	}
-	// Copy each value, since a substring would keep the whole header block in memory.
-	copyHeader := func(name string) string { return strings.Clone(reply.Header.Get(name)) }
-	return c.describeMessage(sequence, strings.Clone(subject), storedAt, copyHeader, reply.Data), true
+	return c.describeRaw(&streamview.Message{Sequence: sequence, Stored: storedAt, Subject: subject, Header: reply.Header, Payload: reply.Data}), true
 }

@@ -16,9 +16,14 @@ import (
 
 // View returns a reader of the configured stream for the operator's commands. It is valid until Close.
 func (c *Client) View() *streamview.Stream {
-	view := streamview.New(c.nc, c.api, c.config.Stream.Name, c.callForView, c.sendForView)
+	view := streamview.New(c.link(c.callForView), c.config.Stream.Name)
 	view.IgnoresInterest = c.config.IgnoresInterest
 	return view
+}
+
+// link returns the connection for package streamview, which then makes its requests to JetStream's API through call.
+func (c *Client) link(call streamview.CallFunc) streamview.Link {
+	return streamview.Link{Conn: c.nc, API: c.api, Call: call, Send: c.sendForView, Ask: c.askForMessage, Memory: &c.streams}
 }
 
 // callForView makes a JetStream API request for package streamview. Those for a stream's state and for the names of streams also

@@ -192,7 +192,7 @@ func (s *Stream) hasCaughtUp(ctx context.Context, info jetstream.StreamInfo, ahe
 	if info.State.LastSeq < position {
 		return false
 	}
-	m, _ := s.getMessage(ctx, map[string]any{"seq": position}) // the user needn't have this permission
+	m, _ := s.getMessage(ctx, query{Sequence: position}) // the user needn't have this permission
 	if m == nil {
 		return ctx.Err() == nil // a read that was cut short leaves the finding as it is
 	}

@@ -49,10 +49,10 @@ func TestLagIsReadOnlyWhenAConsumerWithABacklogHasMoved(t *testing.T) {
 	w.consumer, err = stream.CreateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: "c", FilterSubject: "orders"})
 	w.must(err)
 	requests := 0
-	counted := New(conn, "$JS.API.", w.view.Name, func(ctx context.Context, request, body string, answer any) error {
+	counted := New(Link{Conn: conn, API: "$JS.API.", Memory: new(Memory), Call: func(ctx context.Context, request, body string, answer any) error {
 		requests++
 		return w.call(ctx, request, body, answer)
-	}, nil)
+	}}, w.view.Name)
 
 	var meter LagMeter
 	requireLagSince := func(sequence uint64, wantRequests int) {

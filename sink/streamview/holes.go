@@ -58,7 +58,7 @@ func mayHaveRemoved(info jetstream.StreamInfo, sequence uint64) bool {
 // Last returns the newest message that matches one of the filters, or nil.
 func (s *Stream) Last(ctx context.Context, filters ...string) (last *Message, _ error) {
 	for _, filter := range filters {
-		m, err := s.getMessage(ctx, map[string]any{"last_by_subj": filter})
+		m, err := s.getMessage(ctx, query{LastOf: filter})
 		if err != nil {
 			return nil, err
 		}

@@ -2,6 +2,7 @@ package streamview
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -36,8 +37,11 @@ func (l *LagMeter) Measure(ctx context.Context, view *Stream, consumers []Consum
 		}
 		stored, isKnown := earlier[c.formatPosition()]
 		if !isKnown && err == nil {
-			stored, err = view.Named(c.Stream).readOldestTime(ctx, infos, c)
+			stored, err = view.Named(c.Stream).Sparing().readOldestTime(ctx, infos, c)
 			isKnown = err == nil
+			if errors.Is(err, ErrMayCutLink) { // Another stream may be readable.
+				err = nil
+			}
 		}
 		if isKnown {
 			l.stored[c.formatPosition()] = stored

@@ -14,13 +14,15 @@ const recentMessages = 200
 // VisitRecent visits the stream's last messages, newest first, and in turns the last message of each subject, since busy
 // publishers hide the others. It creates no consumer, visits no message twice, and ends when visit returns false.
 func (s *Stream) VisitRecent(ctx context.Context, info jetstream.StreamInfo, visit func(*Message) bool) error {
+	s = s.Sparing()
+	s.createsNoConsumer = true
 	subjects := slices.Sorted(maps.Keys(s.CountBySubject(ctx, info)))
 	seen := map[uint64]bool{}
-	var requests []map[string]any
+	var requests []query
 	for i := range min(recentMessages, info.State.Msgs) {
-		requests = append(requests, map[string]any{"seq": info.State.LastSeq - i})
+		requests = append(requests, query{Sequence: info.State.LastSeq - i})
 		if i < uint64(len(subjects)) {
-			requests = append(requests, map[string]any{"last_by_subj": subjects[i]})
+			requests = append(requests, query{LastOf: subjects[i]})
 		}
 	}
 	for _, request := range requests {

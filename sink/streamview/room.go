@@ -28,7 +28,7 @@ func (s *Stream) CountEvicted(ctx context.Context, info jetstream.StreamInfo, n 
 	if evicted == 0 {
 		return 0, ""
 	}
-	return evicted - min(evicted, s.countRead(ctx, state)), limit
+	return evicted - min(evicted, s.countRead(ctx, info)), limit
 }
 
 // CountEvictedBySubject returns at most how many unread messages a stream with max_msgs_per_subject discards if it gets so many more on each
@@ -50,7 +50,7 @@ func (s *Stream) CountEvictedBySubject(ctx context.Context, info jetstream.Strea
 		unread = min(unread, info.State.LastSeq-floor)
 		if unread > 0 && unread+n > limit && lookups < maxListed {
 			lookups++
-			if m, err := s.Next(ctx, floor+1, subject); m == nil && err == nil {
+			if m, err := s.Sparing().Next(ctx, floor+1, subject); m == nil && err == nil {
 				unread = 0
 			}
 		}
@@ -71,7 +71,8 @@ func findFloor(consumers []Consumer, state jetstream.StreamState) uint64 {
 }
 
 // countRead returns how many messages at the beginning of the stream all consumers are done with.
-func (s *Stream) countRead(ctx context.Context, state jetstream.StreamState) uint64 {
+func (s *Stream) countRead(ctx context.Context, info jetstream.StreamInfo) uint64 {
+	state := info.State
 	consumers, complete, _ := s.Consumers(ctx)
 	if len(consumers) == 0 || !complete {
 		return 0
@@ -79,7 +80,8 @@ func (s *Stream) countRead(ctx context.Context, state jetstream.StreamState) uin
 	floor := findFloor(consumers, state)
 	unread := state.LastSeq - floor
 	var details jetstream.StreamInfo
-	if state.NumDeleted > 0 && state.NumDeleted <= maxListed && s.callJSON(ctx, "STREAM.INFO."+s.Name, map[string]bool{"deleted_details": true}, &details) == nil {
+	isListable := state.NumDeleted > 0 && uint64(state.NumDeleted) <= min(maxListed, s.countListableHoles(info))
+	if isListable && s.callJSON(ctx, "STREAM.INFO."+s.Name, map[string]bool{"deleted_details": true}, &details) == nil {
 		unread -= uint64(len(slices.DeleteFunc(details.State.Deleted, func(sequence uint64) bool { return sequence <= floor || sequence > state.LastSeq })))
 	}
 	return state.Msgs - min(state.Msgs, unread)
@@ -88,10 +90,17 @@ func (s *Stream) countRead(ctx context.Context, state jetstream.StreamState) uin
 // maxListed bounds the subjects or deleted sequences that NATS is asked to list.
 const maxListed = 10_000
 
+// canListSubjects reports whether the list of the stream's subjects is short, and can't cut a leaf node's link.
+func (s *Stream) canListSubjects(info jetstream.StreamInfo) bool {
+	state := info.State
+	mostBytes := min(state.NumSubjects*maxSubjectBytes, state.Bytes)
+	return state.NumSubjects <= maxListed && (!s.mayCrossLeaf(&info) || s.fitsInBase64(mostBytes))
+}
+
 // CountBySubject returns how many messages each subject has; nil if there are too many subjects, or NATS doesn't say.
 func (s *Stream) CountBySubject(ctx context.Context, info jetstream.StreamInfo) map[string]uint64 {
 	var answer jetstream.StreamInfo
-	if info.State.NumSubjects > maxListed || s.callJSON(ctx, "STREAM.INFO."+s.Name, map[string]string{"subjects_filter": AnySubject}, &answer) != nil {
+	if !s.canListSubjects(info) || s.callJSON(ctx, "STREAM.INFO."+s.Name, map[string]string{"subjects_filter": AnySubject}, &answer) != nil {
 		return nil
 	}
 	if answer.State.Subjects == nil {

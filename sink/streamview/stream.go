@@ -4,12 +4,10 @@ package streamview
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"strconv"
 	"time"
 	"unicode/utf8"
@@ -27,6 +25,20 @@ var ErrDenied = errors.New("NATS denies a permission")
 // CallFunc sends a request to the JetStream API, and decodes the answer. It checks a *jetstream.StreamInfo with CheckLeader.
 type CallFunc func(ctx context.Context, request, body string, answer any) error
 
+// AskFunc sends a request, and returns its first answer, which can be large.
+type AskFunc func(ctx context.Context, request *nats.Msg) (*nats.Msg, error)
+
+// Link is a connection that the caller owns, with the ways to send a request on it.
+type Link struct {
+	Conn *nats.Conn
+	API  string // the prefix of the API's subjects
+	Call CallFunc
+	Send SendFunc
+	Ask  AskFunc
+	// Memory belongs to the connection.
+	Memory *Memory
+}
+
 // Stream reads one stream. Only its requests for single messages are safe for concurrent use.
 type Stream struct {
 	Name string
@@ -37,6 +49,11 @@ type Stream struct {
 	api  string // the prefix of the API's subjects
 	call CallFunc
 	send SendFunc
+	ask  AskFunc
+
+	memory            *Memory
+	isSparing         bool // see Sparing
+	createsNoConsumer bool // not even to read a message behind a leaf node
 
 	// gets has a token for each request for a message, whose answer can be as large as the server allows. Copies share it.
 	gets     *semaphore.Weighted
@@ -47,10 +64,11 @@ type Stream struct {
 	noConsumer error // why the last attempt to create the temporary consumer failed
 }
 
-// New returns a reader on a connection that the caller owns.
-func New(conn *nats.Conn, api, name string, call CallFunc, send SendFunc) *Stream {
-	parallel := min(max(getBytes/max(conn.MaxPayload(), 1), 1), maxGets)
-	return &Stream{Name: name, conn: conn, api: api, call: call, send: send, gets: semaphore.NewWeighted(parallel), parallel: int(parallel)}
+// New returns a reader of the stream with this name.
+func New(link Link, name string) *Stream {
+	parallel := min(max(getBytes/max(link.Conn.MaxPayload(), 1), 1), maxGets)
+	return &Stream{Name: name, conn: link.Conn, api: link.API, call: link.Call, send: link.Send, ask: link.Ask, memory: link.Memory,
+		gets: semaphore.NewWeighted(parallel), parallel: int(parallel)}
 }
 
 // Bounds of the requests for messages that are open at once. NATS cuts off a client for which 64 MiB wait.
@@ -84,6 +102,9 @@ func (s *Stream) newMessage(m Message) *Message {
 // Info asks the stream's leader for its configuration and state.
 func (s *Stream) Info(ctx context.Context) (info jetstream.StreamInfo, err error) {
 	err = s.call(ctx, "STREAM.INFO."+s.Name, "", &info)
+	if err == nil {
+		s.memory.NoteInfo(info)
+	}
 	if errors.Is(err, ErrNoLeader) {
 		return info, err
 	}
@@ -104,11 +125,33 @@ const AnySubject = ">"
 
 // Next returns the first message at or after the sequence that matches the filter, or nil.
 func (s *Stream) Next(ctx context.Context, sequence uint64, filter string) (*Message, error) {
-	return s.getMessage(ctx, map[string]any{"seq": max(sequence, 1), "next_by_subj": filter})
+	return s.getMessage(ctx, query{Sequence: max(sequence, 1), NextOf: filter})
 }
 
-// getMessage asks the leader for one message. It returns nil if there is none.
-func (s *Stream) getMessage(ctx context.Context, request map[string]any) (*Message, error) {
+// query selects one message: the one at Sequence, the first from there on that matches NextOf, or the last that matches LastOf.
+type query struct {
+	Sequence uint64 `json:"seq,omitempty"`
+	NextOf   string `json:"next_by_subj,omitempty"`
+	LastOf   string `json:"last_by_subj,omitempty"`
+}
+
+// getMessage reads one message. It returns nil if the leader has none. Behind a leaf node, a message can come from a replica.
+func (s *Stream) getMessage(ctx context.Context, q query) (*Message, error) {
+	if err := s.gets.Acquire(ctx, 1); err != nil {
+		return nil, context.Cause(ctx)
+	}
+	defer s.gets.Release(1)
+	m, err := s.readRaw(ctx, q)
+	if m == nil && err == nil {
+		m, err = s.askLeader(ctx, q)
+	}
+	if q.LastOf != "" {
+		return m, fault.Wrap(err, "read message by subject of stream %s", s.Name)
+	}
+	return m, fault.Wrap(err, "read message %d of stream %s", q.Sequence, s.Name)
+}
+
+func (s *Stream) askLeader(ctx context.Context, q query) (*Message, error) {
 	var answer struct {
 		Message struct {
 			Subject    string
@@ -117,15 +160,11 @@ func (s *Stream) getMessage(ctx context.Context, request map[string]any) (*Messa
 			Time       time.Time
 		}
 	}
-	if err := s.gets.Acquire(ctx, 1); err != nil {
-		return nil, context.Cause(ctx)
-	}
-	defer s.gets.Release(1)
-	switch err := s.callJSON(ctx, "STREAM.MSG.GET."+s.Name, request, &answer); {
+	switch err := s.callJSON(ctx, "STREAM.MSG.GET."+s.Name, q, &answer); {
 	case errors.Is(err, jetstream.ErrMsgNotFound):
 		return nil, nil
 	case err != nil:
-		return nil, fmt.Errorf("read message %v of stream %s: %w", cmp.Or(request["seq"], "by subject"), s.Name, err)
+		return nil, s.ExplainSilence(err)
 	}
 	m := answer.Message
 	header, _ := nats.DecodeHeadersMsg(m.Hdrs) // a message without readable headers is another publisher's

@@ -56,7 +56,7 @@ func (w *watched) replaceStream(retention jetstream.RetentionPolicy) jetstream.S
 	}
 	w.streams++
 	name := fmt.Sprint("S", w.streams)
-	w.view = New(w.js.Conn(), "$JS.API.", name, w.call, nil)
+	w.view = New(Link{Conn: w.js.Conn(), API: "$JS.API.", Call: w.call, Memory: new(Memory)}, name)
 	stream, err := w.js.CreateStream(w.Context(), jetstream.StreamConfig{Name: name, Subjects: []string{"orders", "users"}, Retention: retention})
 	w.must(err)
 	return stream

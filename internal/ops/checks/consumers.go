@@ -52,6 +52,9 @@ func withEachConsumer(describe func(c streamview.Consumer, name string) *fault.E
 		if errors.Is(err, streamview.ErrDenied) {
 			unread.Remedy = "allow the user CONSUMER.LIST and STREAM.MSG.GET for each stream that gets events"
 		}
+		if errors.Is(err, streamview.ErrMayCutLink) {
+			unread.Remedy = "see docs/services.md#large-messages-behind-a-leaf-node"
+		}
 		if errors.Is(err, errTooManyConsumers) {
 			unread.What = "some consumers were not checked: " + err.Error()
 			unread.Remedy = "as a NATS administrator, delete unused consumers, or watch the unchecked ones with `nats consumer report`"

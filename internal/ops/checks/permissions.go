@@ -66,6 +66,9 @@ func listNeededRequests(s facts.Settings) []string {
 	}
 	stream := s.Sink().Stream
 	requests := []string{"STREAM.INFO." + stream.Name, "STREAM.MSG.GET." + stream.Name}
+	if s.Sink().Domain != "" { // Behind a leaf node, the answer to STREAM.MSG.GET can cut the link.
+		requests = append(requests, "DIRECT.GET."+stream.Name)
+	}
 	if stream.Create {
 		requests = append(requests, "STREAM.CREATE."+stream.Name)
 	}

@@ -205,11 +205,12 @@ func TestHoleIsFoundAndRecordedBesidePublishing(t *testing.T) {
 	r.WaitLog("message 4, which is now lost")
 }
 
-// The answer with a large message exceeds max_payload, and cuts the leaf node's link.
+// The answer with a large message exceeds max_payload, and cuts the leaf node's link. The stream allows no other way to read it.
 func TestUnreadableLastMessageBehindALeafNode(t *testing.T) {
 	testenv.CI(t)
 	b, _ := setupTopology(t, topologies["leaf with a domain"])
-	b.declareStream(jetstream.StreamConfig{Subjects: []string{"events.*.*"}, MaxMsgsPerSubject: 2})
+	b.declareStream(jetstream.StreamConfig{Subjects: []string{"events.*.*"}, MaxMsgsPerSubject: 2, MaxConsumers: 1})
+	b.declareWorker("EVENTS", "")
 	r := b.streaming("STREAM_MODE=own")
 	b.insertOf("first")
 	b.insert(3)
