@@ -80,29 +80,44 @@ func (a streamAPI) readDurable(ctx context.Context) (json.RawMessage, error) {
 	return info, err
 }
 
-// streamGaps describes the messages that were removed after a stream's first one.
-type streamGaps struct {
-	Count     int      `json:"num_deleted"`
-	Sequences []uint64 `json:"deleted"`
-}
-
-func (a streamAPI) readGaps(ctx context.Context, withSequences bool) (streamGaps, error) {
-	var info struct{ State streamGaps }
-	raw, err := a.request(ctx, "STREAM.INFO."+a.stream, fmt.Appendf(nil, `{"deleted_details": %t}`, withSequences))
+func (a streamAPI) readStream(ctx context.Context, withGaps bool) (info jetstream.StreamInfo, _ error) {
+	raw, err := a.request(ctx, "STREAM.INFO."+a.stream, fmt.Appendf(nil, `{"deleted_details": %t}`, withGaps))
 	if err == nil {
 		err = json.Unmarshal(raw, &info)
 	}
-	return info.State, err
+	return info, err
+}
+
+// countListableGaps returns how many removed messages NATS may list. A leaf node cuts its link at an answer above max_payload.
+func (a streamAPI) countListableGaps(info jetstream.StreamInfo) int {
+	if !a.isBehindLeaf(info) {
+		return maxListedGaps
+	}
+	bytesPerGap := len(strconv.FormatUint(info.State.LastSeq, 10)) + 1
+	return min(maxListedGaps, int(a.nc.MaxPayload())*7/8/bytesPerGap) // The rest is for the stream's other details, and for new gaps.
+}
+
+// isBehindLeaf reports whether the stream is in another domain, or the connected server is a lone one without JetStream.
+func (a streamAPI) isBehindLeaf(info jetstream.StreamInfo) bool {
+	cluster := a.nc.ConnectedClusterName()
+	if cluster != "" && info.Cluster != nil && info.Cluster.Name == cluster {
+		return false
+	}
+	hasJetStream, _ := a.nc.ConnectedServerJetStream()
+	return info.Domain != a.nc.ConnectedDomain() || cluster == "" && !hasJetStream
 }
 
 // ackRemoved acknowledges the sequences in a range that the stream no longer has. That can't lose an event.
 func (a streamAPI) ackRemoved(ctx context.Context, first, last uint64) error {
-	gaps, err := a.readGaps(ctx, false)
-	if err != nil || gaps.Count == 0 || gaps.Count > maxListedGaps {
+	info, err := a.readStream(ctx, false)
+	if err != nil || info.State.NumDeleted == 0 {
 		return err
 	}
-	gaps, err = a.readGaps(ctx, true)
-	for _, sequence := range gaps.Sequences {
+	if limit := a.countListableGaps(info); info.State.NumDeleted > limit {
+		return fmt.Errorf("the stream has %d gaps, and only %d fit into an answer of NATS", info.State.NumDeleted, limit)
+	}
+	info, err = a.readStream(ctx, true)
+	for _, sequence := range info.State.Deleted {
 		if first <= sequence && sequence <= last {
 			err = a.nc.Publish(fmt.Sprintf("$JS.ACK.%s.%s.1.%d.1.0.0", a.stream, a.durable, sequence), answerAck)
 		}

@@ -66,9 +66,7 @@ func consume(ctx context.Context, db *pgxpool.Pool, nc *nats.Conn, stream jetstr
 	if err != nil {
 		return err
 	}
-	// A consumer with acks would deliver the beginning of a transaction again after its end.
-	consumer, err := stream.CreateConsumer(ctx, jetstream.ConsumerConfig{DeliverPolicy: jetstream.DeliverByStartSequencePolicy, OptStartSeq: start,
-		AckPolicy: jetstream.AckNonePolicy, MemoryStorage: true, Replicas: 1, InactiveThreshold: 5 * time.Minute})
+	consumer, err := createReader(ctx, stream, start, 5*time.Minute)
 	if err != nil {
 		return err
 	}
@@ -112,15 +110,36 @@ func findStart(ctx context.Context, db *pgxpool.Pool, stream jetstream.Stream) (
 	if last < max(state.FirstSeq, 1) {
 		return last + 1, nil
 	}
-	msg, err := stream.GetMsg(ctx, last)
-	if err != nil && !errors.Is(err, jetstream.ErrMsgNotFound) {
+	next, err := describeNext(ctx, stream, last)
+	if err != nil {
 		return 0, fmt.Errorf("read message %d: %w", last, err)
 	}
-	if err == nil && (storedAt == 0 || storedAt == msg.Time.UnixNano()) {
+	if next != nil && next.Sequence.Stream == last && (storedAt == 0 || storedAt == next.Timestamp.UnixNano()) {
 		return last + 1, nil
 	}
 	log.Printf("the stream no longer has the message that was handled as number %d: reading it from the start", last)
 	return 1, nil
+}
+
+// describeNext returns the metadata of the first message from a sequence on, or nil. It doesn't use GetMsg, which can answer in
+// base64: a leaf node cuts its link if that exceeds max_payload.
+func describeNext(ctx context.Context, stream jetstream.Stream, sequence uint64) (*jetstream.MsgMetadata, error) {
+	consumer, err := createReader(ctx, stream, sequence, 2*heartbeat)
+	if err != nil || consumer.CachedInfo().NumPending == 0 {
+		return nil, err
+	}
+	msg, err := consumer.Next(jetstream.FetchMaxWait(2 * heartbeat))
+	if err != nil {
+		return nil, err
+	}
+	return msg.Metadata()
+}
+
+// createReader returns a consumer that NATS deletes once it has been unused for that long. One with acks would deliver the beginning of
+// a transaction again after its end.
+func createReader(ctx context.Context, stream jetstream.Stream, start uint64, unused time.Duration) (jetstream.Consumer, error) {
+	return stream.CreateConsumer(ctx, jetstream.ConsumerConfig{DeliverPolicy: jetstream.DeliverByStartSequencePolicy, OptStartSeq: start,
+		AckPolicy: jetstream.AckNonePolicy, MemoryStorage: true, Replicas: 1, InactiveThreshold: unused})
 }
 
 func createTable(ctx context.Context, db *pgxpool.Pool) {

@@ -2,7 +2,7 @@
 // pulls of nats.js throw at a header that they can't parse.
 /** @import { Msg, NatsConnection, Subscription } from '@nats-io/transport-node' */
 /** @import { Message, Pull, State } from './core/types.js' */
-/** @import { Info } from './internal.js' */
+/** @import { Info, StreamInfo } from './internal.js' */
 const { randomUUID } = require('node:crypto')
 const { limitTime } = require('./connection.js')
 
@@ -80,12 +80,33 @@ class StreamAPI {
   }
 
   /**
-   * Describes the messages that were removed after the stream's first one.
-   * @param {boolean} withSequences
-   * @returns {Promise<{ num_deleted?: number, deleted?: number[] }>}
+   * @param {boolean} withGaps
+   * @returns {Promise<StreamInfo>}
    */
-  async #readGaps(withSequences) {
-    return JSON.parse(await this.request(`STREAM.INFO.${this.#stream}`, JSON.stringify({ deleted_details: withSequences }))).state
+  async #readStream(withGaps) {
+    return JSON.parse(await this.request(`STREAM.INFO.${this.#stream}`, JSON.stringify({ deleted_details: withGaps })))
+  }
+
+  /**
+   * Returns how many removed messages NATS may list. A leaf node cuts its link at an answer above max_payload.
+   * @param {StreamInfo} info
+   */
+  #countListableGaps(info) {
+    if (!this.#isBehindLeaf(info)) return maxListedGaps
+    const bytesPerGap = String(info.state.last_seq).length + 1
+    const room = (this.#nc.info?.max_payload ?? 0) * 7 / 8 // The rest is for the stream's other details, and for new gaps.
+    return Math.min(maxListedGaps, Math.floor(room / bytesPerGap))
+  }
+
+  /**
+   * Reports whether the stream is in another domain, or the connected server is a lone one without JetStream.
+   * @param {StreamInfo} info
+   */
+  #isBehindLeaf(info) {
+    /** @type {{ cluster?: string, jetstream?: boolean, domain?: string }} */
+    const server = this.#nc.info ?? {}
+    if (server.cluster && info.cluster?.name === server.cluster) return false
+    return info.domain !== server.domain || (!server.cluster && !server.jetstream)
   }
 
   /**
@@ -94,9 +115,12 @@ class StreamAPI {
    * @param {number} last
    */
   async ackRemoved(first, last) {
-    const { num_deleted: count = 0 } = await this.#readGaps(false)
-    if (count === 0 || count > maxListedGaps) return
-    const { deleted = [] } = await this.#readGaps(true)
+    const info = await this.#readStream(false)
+    const count = info.state.num_deleted ?? 0
+    if (count === 0) return
+    const limit = this.#countListableGaps(info)
+    if (count > limit) throw new Error(`the stream has ${count} gaps, and only ${limit} fit into an answer of NATS`)
+    const { deleted = [] } = (await this.#readStream(true)).state
     for (const sequence of deleted) {
       if (first <= sequence && sequence <= last) this.#nc.publish(`$JS.ACK.${this.#names}.1.${sequence}.1.0.0`, '+ACK')
     }

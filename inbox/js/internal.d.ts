@@ -99,3 +99,10 @@ export interface Attempt {
 
 /** A function that the process's loop calls, to report a result to the core. */
 export type Report = () => void
+
+/** The members of a stream's info that the library reads. */
+export interface StreamInfo {
+  state: { last_seq: number, num_deleted?: number, deleted?: number[] }
+  cluster?: { name?: string }
+  domain?: string
+}

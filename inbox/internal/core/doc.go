@@ -10,7 +10,7 @@
 // restore the proof instead. So processes with and without batches can run side by side.
 //
 // After a crash, NATS can wait for the ack of a message that it has removed. So if a message doesn't come again, the process
-// acknowledges the removed ones in its range ([AckRemoved]), unless the stream has over a million gaps.
+// acknowledges the removed ones in its range ([AckRemoved]), unless the stream has too many gaps to list them.
 //
 // # The lease
 //

@@ -114,6 +114,7 @@ func TestORMsInSpring(t *testing.T) {
 	testenv.Full(t)
 	programs := buildInboxInSpring(t)
 	runORMCases(t, programs)
+	t.Run("leaf node", func(t *testing.T) { checkLargeMessageBehindALeafNode(newInboxLab(setupWithoutOutbox(t), programs, 1)) })
 	t.Run("the example", func(t *testing.T) {
 		s := setupWithoutOutbox(t)
 		s.exec(`create table mails (id bigserial primary key, order_id bigint)`)

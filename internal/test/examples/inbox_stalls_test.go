@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgerrcode"
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/postgres"
@@ -143,41 +144,112 @@ func TestInboxStartsTogetherOnACluster(t *testing.T) {
 	})
 }
 
-// NATS writes a durable consumer's state later than the stream's. The test has the old state come back, as a crash does.
+// awaitAckOfRemovedMessage returns a server whose durable consumer waits for the ack of a message that its work queue has removed.
+// NATS writes a durable consumer's state later than the stream's. This has the old state come back, as a crash does. The server
+// then has this configuration.
+func (l *inboxLab) awaitAckOfRemovedMessage(config string) *testenv.NATSProcess {
+	server := l.useNATSProcesses(testenv.OldestNATS, 1, jetstream.WorkQueuePolicy)[0]
+	natsURL := "NATS_URL=" + server.URL()
+	state := filepath.Join(server.Store(), "jetstream", "$G", "streams", "EVENTS", "obs", "recorder", "o.dat")
+	restart := func(meanwhile func()) {
+		server.Terminate()
+		testenv.Eventually(l, "the server's end", func() bool { return !server.Running() })
+		meanwhile()
+		server.Start()
+		l.awaitStream()
+	}
+	l.stop(l.startRecorder(natsURL, "TIMEOUT_MILLIS=1000"))
+	l.sendEvent("events.user.created", "stays")
+	l.sendPlaced("1")
+	testenv.Eventually(l, "a delivery", l.takeOneMessage)
+	var oldState []byte
+	restart(func() {
+		var err error
+		oldState, err = os.ReadFile(state)
+		l.must(err)
+	})
+	p := l.startRecorder(natsURL, "TIMEOUT_MILLIS=1000")
+	l.awaitIdle("recorder")
+	l.stop(p)
+	restart(func() {
+		l.must(os.WriteFile(state, oldState, 0o600))
+		server.Configure(config)
+	})
+	return server
+}
+
 func TestInboxPassesARemovedMessageThatAwaitsItsAck(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
 		l := newInboxLab(setupWithoutOutbox(t), programs, 1)
-		server := l.useNATSProcesses(testenv.OldestNATS, 1, jetstream.WorkQueuePolicy)[0]
-		natsURL := "NATS_URL=" + server.URL()
-		state := filepath.Join(server.Store(), "jetstream", "$G", "streams", "EVENTS", "obs", "recorder", "o.dat")
-		restart := func(meanwhile func()) {
-			server.Terminate()
-			testenv.Eventually(l, "the server's end", func() bool { return !server.Running() })
-			meanwhile()
-			server.Start()
-			l.awaitStream()
-		}
-		l.stop(l.startRecorder(natsURL, "TIMEOUT_MILLIS=1000"))
-		l.sendEvent("events.user.created", "stays")
-		l.sendPlaced("1")
-		testenv.Eventually(l, "a delivery", l.takeOneMessage)
-		var oldState []byte
-		restart(func() {
-			var err error
-			oldState, err = os.ReadFile(state)
-			l.must(err)
-		})
-		p := l.startRecorder(natsURL, "TIMEOUT_MILLIS=1000")
-		l.awaitIdle("recorder")
-		l.stop(p)
-		restart(func() { l.must(os.WriteFile(state, oldState, 0o600)) })
-
+		server := l.awaitAckOfRemovedMessage("")
 		l.sendPlaced("2")
-		l.startRecorder(natsURL, "TIMEOUT_MILLIS=1000").WaitLog("waiting for an older message")
+		l.startRecorder("NATS_URL="+server.URL(), "TIMEOUT_MILLIS=1000").WaitLog("waiting for an older message")
 		l.requireHandled("1 2")
 	})
+}
+
+// startLeafNode returns a leaf node of the hub at this address, once the stream answers through it.
+func (l *inboxLab) startLeafNode(hub string, maxPayload int) *testenv.NATSProcess {
+	leaf := testenv.ConfiguredNATS(l, testenv.NATSBinary(l, ""), 1, fmt.Sprintf(`max_payload: %d
+		jetstream: {domain: leaf, store_dir: %q}
+		leafnodes: {remotes: [{url: "nats://%s"}]}`, maxPayload, testenv.StoreDir, hub))[0]
+	conn, err := nats.Connect(leaf.URL())
+	l.must(err)
+	defer conn.Close()
+	testenv.Eventually(l, "the link", func() bool {
+		_, err := conn.Request("$JS.hub.API.STREAM.INFO.EVENTS", nil, time.Second)
+		return err == nil
+	})
+	l.Cleanup(func() {
+		if strings.Contains(leaf.Logs(), "maximum payload exceeded") {
+			l.Error("an answer has cut the leaf node's link")
+		}
+	})
+	return leaf
+}
+
+// The list of the stream's gaps exceeds the leaf node's max_payload. A process on the hub still gets it.
+func TestInboxListsNoGapsThatWouldCutALeafNodesLink(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
+		l := newInboxLab(setupWithoutOutbox(t), programs, 1)
+		link := fmt.Sprint("127.0.0.1:", testenv.FreePort(t))
+		hub := l.awaitAckOfRemovedMessage(fmt.Sprintf("jetstream: {domain: hub, store_dir: %q}\nleafnodes: {listen: %q}\n", testenv.StoreDir, link))
+		for range 2500 {
+			l.sendEvent("events.user.deleted", "gap")
+		}
+		l.sendPlaced("2")
+		stream, err := l.js.Stream(t.Context(), "EVENTS")
+		l.must(err)
+		l.must(stream.Purge(t.Context(), jetstream.WithPurgeSubject("events.user.deleted")))
+
+		p := l.startRecorder("NATS_URL="+l.startLeafNode(link, 8192).URL(), "DOMAIN=hub", "TIMEOUT_MILLIS=1000")
+		p.WaitLog("fit into an answer of NATS")
+		l.stop(p)
+		l.startRecorder("NATS_URL="+hub.URL(), "TIMEOUT_MILLIS=1000")
+		l.requireHandled("1 2")
+	})
+}
+
+// In base64, the message would exceed max_payload.
+func checkLargeMessageBehindALeafNode(l *inboxLab) {
+	port := testenv.FreePort(l)
+	l.nats.RestartWith(func(o *server.Options) {
+		o.JetStreamDomain = "hub"
+		o.LeafNode = server.LeafNodeOpts{Host: "127.0.0.1", Port: port}
+	})
+	l.awaitStream()
+	_, err := l.js.UpdateStream(l.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.*.*"}, AllowDirect: true})
+	l.must(err)
+	leaf := l.startLeafNode(fmt.Sprint("anybody:anybody@127.0.0.1:", port), 1<<20)
+	l.send(nats.Header{"ce-id": {"large"}}, fmt.Sprintf(`{"name": "large", "text": %q}`, strings.Repeat("x", 900_000)))
+	l.sendPlaced("small")
+	l.startRecorder("NATS_URL="+leaf.URL(), "INBOX_APIPREFIX=$JS.hub.API.")
+	l.requireHandled("large small")
+	l.require(1, `select count(*) from inbox where event_id = 'large'`)
 }
 
 // The handler has the pool's only connection for longer than the lease lasts.

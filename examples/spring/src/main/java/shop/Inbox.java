@@ -7,6 +7,7 @@ import io.nats.client.Message;
 import io.nats.client.Nats;
 import io.nats.client.Options;
 import io.nats.client.Subscription;
+import io.nats.client.impl.Headers;
 import java.io.IOException;
 import java.lang.reflect.UndeclaredThrowableException;
 import java.sql.SQLException;
@@ -184,21 +185,48 @@ public class Inbox implements SmartLifecycle {
             attempt(null);
         }
         long expiresNanos = state.get("has_retries").asBoolean() ? 1_000_000 : 1_000_000_000;
-        String reply = request("CONSUMER.MSG.NEXT." + settings.stream() + "." + settings.name(), "{\"batch\":1,\"expires\":" + expiresNanos + "}").getReplyTo();
-        if (reply != null) {
-            attempt(readMessage(reply));
-            nats.publish(reply, state.get("reply_body").asString().getBytes(UTF_8));
+        Message delivery = request("CONSUMER.MSG.NEXT." + settings.stream() + "." + settings.name(), "{\"batch\":1,\"expires\":" + expiresNanos + "}");
+        if (delivery.getReplyTo() != null) {
+            attempt(readMessage(delivery).put("reply", delivery.getReplyTo()));
+            nats.publish(delivery.getReplyTo(), state.get("reply_body").asString().getBytes(UTF_8));
             nats.flushBuffer();
         }
     }
 
     /** Reads a delivered message from the stream, with the original bytes of its headers. */
-    private ObjectNode readMessage(String reply) {
-        String[] tokens = reply.split("\\.");
-        String sequence = tokens[tokens.length > 9 ? 7 : 5];
-        JsonNode stored = JSON.readTree(request("STREAM.MSG.GET." + settings.stream(), "{\"seq\":" + sequence + "}").getData()).required("message");
-        return JSON.createObjectNode().put("reply", reply).put("subject", stored.get("subject").asString().getBytes(UTF_8))
+    private ObjectNode readMessage(Message delivery) {
+        String[] tokens = delivery.getReplyTo().split("\\.");
+        String query = "{\"seq\":" + tokens[tokens.length > 9 ? 7 : 5] + "}";
+        // STREAM.MSG.GET answers in base64, and a leaf node cuts its link if that exceeds max_payload.
+        boolean mayCutLink = !settings.apiPrefix().equals("$JS.API.") && delivery.getData().length > nats.getMaxPayload() * 2 / 3;
+        ObjectNode message = mayCutLink ? readDirectly(query) : null;
+        if (message != null) {
+            return message;
+        }
+        JsonNode stored = JSON.readTree(request("STREAM.MSG.GET." + settings.stream(), query).getData()).required("message");
+        return JSON.createObjectNode().put("subject", stored.get("subject").asString().getBytes(UTF_8))
                 .put("headers", stored.path("hdrs").asString("")).put("payload", stored.path("data").asString(""));
+    }
+
+    /** Returns null if the direct get fails. It has a connection of its own, which a header outside ASCII may end. */
+    private ObjectNode readDirectly(String query) {
+        try {
+            Connection direct = Nats.connect(Options.builder().server(settings.natsUrl()).noReconnect().build());
+            try {
+                Message stored = direct.request(settings.apiPrefix() + "DIRECT.GET." + settings.stream(), query.getBytes(UTF_8), Duration.ofSeconds(2));
+                if (stored == null || !stored.hasHeaders() || !stored.getHeaders().containsKey("Nats-Subject")) {
+                    return null;
+                }
+                Headers headers = new Headers(stored.getHeaders());
+                String subject = headers.getLast("Nats-Subject");
+                headers.remove("Nats-Stream", "Nats-Subject", "Nats-Sequence", "Nats-Time-Stamp");
+                return JSON.createObjectNode().put("subject", subject.getBytes(UTF_8)).put("headers", headers.getSerialized()).put("payload", stored.getData());
+            } finally {
+                direct.close();
+            }
+        } catch (IOException | InterruptedException e) {
+            throw new IllegalStateException("can't connect to NATS for a large message (" + e.getClass().getSimpleName() + ")");
+        }
     }
 
     /** Without a message, this retries a dead letter. */
