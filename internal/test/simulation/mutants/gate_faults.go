@@ -25,7 +25,8 @@ var (
 
 func endToEnd(test string) guard { return guard{"internal/test/e2e", test} }
 
-var guardedFaults = slices.Concat(brokenSafeguards, brokenCommitGate, brokenRefills, brokenHolds, brokenDefaults, brokenMigrations, brokenInbox, undoneFixes)
+var guardedFaults = slices.Concat(brokenSafeguards, brokenCommitGate, brokenRefills, brokenHolds, brokenDefaults, brokenMigrations,
+	brokenIdentities, brokenLeafReads, brokenInbox, undoneFixes)
 
 var brokenSafeguards = []guardedFault{
 	{
