@@ -22,17 +22,23 @@ const (
 
 // SampleMissing reads messages at even distances among the given sequences, and returns the runs of missing ones that it meets. It leaves
 // out the sequences that are known to be missing or removable. After an error, the result has the runs that it found until then.
+//
+// It never risks a leaf node's link, since that would interrupt publishing at each restart of NATS.
 func (s *Stream) SampleMissing(ctx context.Context, known MissingSequences, among seqset.Set) (holes seqset.Set, _ error) {
 	state := known.Info.State
 	messageBytes := state.Bytes/max(state.Msgs, 1) + 1
-	samples := among.Minus(known.Front).Minus(known.Holes).Minus(known.Removable).Sample(min(max(sampleBytes/messageBytes, minSamples), maxSamples))
+	count := min(max(sampleBytes/messageBytes, minSamples), maxSamples)
+	if s.dependsOnConsumer() {
+		count = minSamples
+	}
+	samples := among.Minus(known.Front).Minus(known.Holes).Minus(known.Removable).Sample(count)
 	// ends has the last sequence of each sample's run of missing messages, or 0.
 	ends := make([]uint64, len(samples))
 	reads, reading := errgroup.WithContext(ctx)
 	reads.SetLimit(s.parallel)
 	for i, sequence := range samples {
 		reads.Go(func() error {
-			switch next, err := s.Next(reading, sequence, AnySubject); {
+			switch next, err := s.Sparing().Next(reading, sequence, AnySubject); {
 			case err != nil:
 				return err
 			case next == nil:
