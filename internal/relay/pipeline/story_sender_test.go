@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
@@ -53,7 +52,11 @@ func (s *sender) runCommand(c command) bool {
 		s.story.start(func() error { return s.reject(m, c.text("reason")) })
 	case "check-hold":
 		m := s.takeMessage(c)
-		s.story.start(func() error { return s.reject(m, fmt.Sprint(s.listener.CheckHold(m.Event))) })
+		if held := s.listener.CheckHold(m.Event); held != nil {
+			s.story.start(func() error { return s.reject(m, held.Error()) })
+		} else {
+			s.store(m)
+		}
 	case "no-stream":
 		m := s.unanswered[0]
 		s.story.start(func() error { return s.reportWaiting(m) })
@@ -141,7 +144,7 @@ func (s *sender) Publish(ctx context.Context, index uint64, e *event.Event) erro
 			return err
 		}
 	}
-	remarks := textIf(e.Last, ", last") + textIf(e.Emitted, ", no row")
+	remarks := textIf(string(e.Status) == "failed", ", with the status failed") + textIf(e.Last, ", last") + textIf(e.Emitted, ", no row")
 	if s.story.database.columns.FollowsRows && e.RowVersion.Digest == (rowversion.Digest{}) {
 		remarks += ", no version"
 	}

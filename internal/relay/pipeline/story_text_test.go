@@ -198,6 +198,7 @@ func (s *story) showState() {
 		textIf(p.Others() != "", "others publish on "+p.Others()),
 		textIf(p.Halted() != nil, "halted"),
 		textIf(p.TakeCatchUp() && len(p.SweepWanted()) > 0, "a sweep is wanted"),
+		textIf(len(p.ReleaseWanted()) > 0, "a search is wanted"),
 	} {
 		if line != "" {
 			s.out.add("%s", line)

@@ -402,6 +402,12 @@ var liveCases = []boardCase{
 		b.exec(`revoke execute on function outbox_relay_emit_deferred from relay`)
 		return scene{b, b.streaming(), func(string) { b.grant() }}
 	}},
+	{kinds: kinds{problem.ReleaseRefused}, cause: func(t stage) scene {
+		h := &holdSetup{guest: guest{bundle: t.useMode(setupServed(t.T))}, table: "events", isParked: "status = 'failed'"}
+		r := h.streaming()
+		h.refuseRelease()
+		return scene{h.bundle, r, func(string) { h.exec(`grant execute on function ` + h.listMessageFunctions() + ` to public`) }}
+	}},
 	{kinds: kinds{problem.SlotAtRisk}, cause: func(t stage) scene {
 		b := t.useMode(setupAlone(t.T, map[string]string{"max_slot_wal_keep_size": "0"}))
 		r := b.streaming()

@@ -105,17 +105,27 @@ func TestEventsFromBeforeTheHoldAreRetriedFirst(t *testing.T) {
 	})
 }
 
-func TestRefusedReleaseHoldsOnlyItsAggregate(t *testing.T) {
-	testenv.CI(t)
-	t.Parallel()
-	h := setupBuiltInHolds(t)
-	h.exec(h.text(`select 'revoke execute on function ' || string_agg(oid::regprocedure::text, ', ') || ' from public'
-		from pg_proc where proname = 'pg_logical_emit_message'`))
-	r := h.streaming()
+func (h *holdSetup) listMessageFunctions() string {
+	return h.text(`select string_agg(oid::regprocedure::text, ', ') from pg_proc where proname = 'pg_logical_emit_message'`)
+}
+
+// refuseRelease returns a follower that the running relay tries to release in vain.
+func (h *holdSetup) refuseRelease() []string {
+	h.Helper()
+	h.exec(`revoke execute on function ` + h.listMessageFunctions() + ` from public`)
 	first := h.commit("a", badHeaders, 1)
 	follower := h.commit("a", "null", 1)
 	h.awaitParked(2)
 	h.deleteRows(first...)
+	return follower
+}
+
+func TestRefusedReleaseHoldsOnlyItsAggregate(t *testing.T) {
+	testenv.CI(t)
+	t.Parallel()
+	h := setupBuiltInHolds(t)
+	r := h.streaming()
+	follower := h.refuseRelease()
 	r.WaitLog("it can't release followers")
 	h.passOther()
 	requireNotLogged(h, r, "session ended")
