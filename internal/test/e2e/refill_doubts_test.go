@@ -19,12 +19,6 @@ func (b *bundle) ageRecent(interval string) {
 	b.exec(`update outbox_relay_recent set recorded_at = recorded_at - $1::interval`, interval)
 }
 
-func (b *bundle) awaitProblem(kind string, words ...string) {
-	b.Helper()
-	testenv.Eventually(b, "the problem "+kind, func() bool { return len(b.listProblems(kind)) > 0 })
-	b.requireProblem(kind, words...)
-}
-
 // NATS has restarted while no relay was watching, so each removal could be a loss.
 func TestUnwatchedRemovalsAreOnlyReported(t *testing.T) {
 	testenv.CI(t)
