@@ -80,24 +80,6 @@ func (s *Store) AddFollowers(ctx context.Context, followers []record.HoldEntry) 
 	return s.changeHolds(ctx, appendToHolds+`do nothing returning outbox, id)`, "appended", followers)
 }
 
-// prependToHolds adds entries before all those that appendToHolds has added, which have positive places. An entry goes right before
-// the next one of the list that has a negative place already. Without such a one, it goes after all negative places, and leaves room.
-const prependToHolds = `,
-	prepended as (insert into {holds} (outbox, id, aggregate, place)
-		select outbox, id, aggregate, coalesce(number + next_offset, (number << 20) + coalesce(
-				(select max(place) from {holds} where outbox = listed.outbox::regclass and aggregate = listed.aggregate and place < 0), -1::bigint << 62))
-		from (select u.*, h.place, min(h.place - u.number) filter (where h.place < 0) over (
-					partition by u.outbox, u.aggregate order by u.number desc) as next_offset
-				from advanced, unnest(@hold_outboxes::oid[], @hold_ids::text[], @hold_aggregates::bigint[]) with ordinality as u(outbox, id, aggregate, number)
-					left join lateral (select place from {holds} where outbox = u.outbox::regclass and id = u.id offset 0) as h on true) as listed
-		where place is null on conflict (outbox, id) do nothing returning outbox, id)`
-
-// AddRetried gives an entry to each retried event that has none, and returns their ids. Such an event was parked before its
-// aggregate had a hold, so it goes before the events that have joined since. The events must be in their rows' order.
-func (s *Store) AddRetried(ctx context.Context, retried []record.HoldEntry) (added []string, _ error) {
-	return s.changeHolds(ctx, prependToHolds, "prepended", retried)
-}
-
 // isReached is the condition that the checkpoint has reached the event of entry h. Until then, matching needs a follower's position
 // after a crash. A position before the confirmed LSN or beyond the end of WAL is from another slot or cluster.
 var isReached = `(select (h.commit_lsn, h.ordinal) > (c.commit_lsn, c.ordinal)

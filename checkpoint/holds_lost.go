@@ -87,31 +87,53 @@ func (s *Store) findLostAmong(ctx context.Context, entries []record.HoldEntry, v
 // VisitLostFollowers passes the ids of all lost followers to visit, a page at a time. That includes those behind an event that is still
 // parked, which TrimHolds meets only later. It only reads, and needs no claim.
 func (s *Store) VisitLostFollowers(ctx context.Context, visit func(ids []string) error) error {
+	return s.visitEntries(ctx, func(entries []record.HoldEntry) error { return s.findLostAmong(ctx, entries, visit) })
+}
+
+// FlagFollowers makes each entry say whether its row is a follower now. Release 1.3.0 set commit_lsn for only some followers, and
+// left it when they were published. A row that is gone by now counts as published.
+func (s *Store) FlagFollowers(ctx context.Context) error {
+	return s.visitEntries(ctx, func(entries []record.HoldEntry) error {
+		isFollower := func(entry record.HoldEntry) bool { return entry.State == record.Following }
+		others := slices.DeleteFunc(slices.Clone(entries), isFollower)
+		followers := slices.DeleteFunc(entries, func(entry record.HoldEntry) bool { return !isFollower(entry) })
+		_, err := s.conn.Exec(ctx, s.sql(`update {holds} as h set commit_lsn = '0/0'
+			from unnest(@follower_outboxes::oid[], @follower_ids::text[]) as u(outbox, id)
+			where h.outbox = u.outbox::regclass and h.id = u.id and h.commit_lsn is null`), s.makeIDArguments(listIDs(followers)))
+		if err != nil {
+			return s.explain("write the holds of the", err)
+		}
+		return s.ForgetFollowers(ctx, listIDs(others))
+	})
+}
+
+// visitEntries passes all entries of the relay's tables to visit, with their states, a page at a time.
+func (s *Store) visitEntries(ctx context.Context, visit func([]record.HoldEntry) error) error {
 	for _, table := range s.tableOIDs() {
 		for after := ""; ; {
-			rows, _ := s.conn.Query(ctx, s.sql(`select outbox::oid, aggregate, id from {holds}
-				where outbox = $1::oid::regclass and id > $2 and commit_lsn is not null order by id limit $3`), table, after, HoldsPage)
+			rows, _ := s.conn.Query(ctx, s.sql(`select outbox::oid, aggregate, id as entry_id from {holds}
+				where outbox = $1::oid::regclass and id > $2 order by id limit $3`), table, after, HoldsPage)
 			entries, err := s.collectEntries(rows)
-			if err == nil {
-				err = s.addStates(ctx, entries)
-			}
-			if err == nil {
-				err = s.findLostAmong(ctx, entries, visit)
-			}
 			if err != nil {
 				return err
 			}
-			if len(entries) < HoldsPage {
+			if len(entries) == 0 {
 				break
 			}
 			_, after = s.table.Identify(entries[len(entries)-1].ID)
+			if err := s.addStates(ctx, entries); err != nil {
+				return err
+			}
+			if err := visit(entries); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
 }
 
-// ForgetLostFollowers keeps followers whose loss is on record from being found again. It needs no claim.
-func (s *Store) ForgetLostFollowers(ctx context.Context, ids []string) error {
+// ForgetFollowers keeps these events from being found as lost followers, for example since their loss is on record. It needs no claim.
+func (s *Store) ForgetFollowers(ctx context.Context, ids []string) error {
 	_, err := s.conn.Exec(ctx, s.sql(endFollowing), s.makeIDArguments(ids))
 	return s.explain("write the holds of the", err)
 }

@@ -8,7 +8,7 @@ import (
 // absenceMemory is how long an outage counts after its end. By then, the messages from before it are old in any case.
 const absenceMemory = 10 * time.Minute
 
-// absence adds up the times without a connection to NATS. Safe for concurrent use.
+// absence adds up the times in which NATS or the stream doesn't answer. Safe for concurrent use.
 type absence struct {
 	mu sync.Mutex
 	// began is when the present outage began, or zero if there is none. ended is when the last one ended.
@@ -29,9 +29,11 @@ func (a *absence) begin(now time.Time) {
 func (a *absence) end(now time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.total = a.measureLocked(now)
-	a.began = time.Time{}
-	a.ended = now
+	if !a.began.IsZero() {
+		a.total = a.measureLocked(now)
+		a.began = time.Time{}
+		a.ended = now
+	}
 }
 
 func (a *absence) measure(now time.Time) time.Duration {
@@ -50,5 +52,5 @@ func (a *absence) measureLocked(now time.Time) time.Duration {
 	return a.total
 }
 
-// TimeAway returns how long the client has been without a connection lately.
+// TimeAway returns how long the client has been unable to reach the stream lately.
 func (c *Client) TimeAway() time.Duration { return c.absence.measure(time.Now()) }

@@ -40,6 +40,8 @@ type Facts struct {
 	IsLossAnnounced *bool `json:"loss_announced,omitempty"`
 	// HasEmitted says that the relay has read an event without a row.
 	HasEmitted bool `json:"emitted,omitempty"`
+	// FlagsFollowers says that outbox_relay_holds shows which of its events are unpublished followers.
+	FlagsFollowers bool `json:"flags_followers,omitempty"`
 	// SlotGap is the latest time in which such events may have been lost, or nil.
 	SlotGap *SlotGap `json:"slot_gap,omitempty"`
 	// WALSkipped is when a start or adopt last found that some WAL will never be read, whether or not the outbox has emitted.

@@ -142,3 +142,8 @@ func (r *Record) NoteOtherStreams(ctx context.Context) error {
 	}
 	return r.store(ctx, Facts{Tables: r.Tables})
 }
+
+// NoteFollowersFlagged sets Facts.FlagsFollowers.
+func (r *Record) NoteFollowersFlagged(ctx context.Context) error {
+	return r.store(ctx, Facts{FlagsFollowers: true})
+}

@@ -19,5 +19,14 @@ func (e *Event) Checksum() Checksum {
 	for _, value := range e.Extra {
 		add(value)
 	}
-	return Checksum(sum)
+	return Checksum(sum)&^columnsMask | Checksum(len(e.Extra))&columnsMask
+}
+
+// columnsMask selects the bits of a Checksum that count the additional columns.
+const columnsMask = 0xF
+
+// Contradicts reports whether two checksums show that a row has changed. They don't if one is unknown, or if the relay's settings
+// have added or removed a column in between.
+func (c Checksum) Contradicts(other Checksum) bool {
+	return c != other && c != 0 && other != 0 && c&columnsMask == other&columnsMask
 }

@@ -47,3 +47,29 @@ func (t Table) HasIndexInRowOrder(ctx context.Context, conn *pgx.Conn) (bool, er
 		"0123456789ABCDEFGHJKMNPQRSTVWXYZ")
 	return isSame, fault.Wrap(err, "read the collation of %s", t)
 }
+
+// RankRows numbers the rows with these ids in the order in which they were written, within each table. Rows whose order the table
+// doesn't show get the same number. An id that is not in the result has no row.
+func (t Table) RankRows(ctx context.Context, conn *pgx.Conn, ids []string) (map[string]int, error) {
+	ranks := map[string]int{}
+	tables := t.set()
+	for _, part := range tables.split(ids) {
+		m := part.Table.Mapping()
+		key := "0"
+		if m.IsOrderedByID() {
+			key = part.Table.InRowOrder(part.Table.order())
+		}
+		query := func(from string) string { return "select r.id, dense_rank() over (order by r.at, r.key) from " + from }
+		err := part.Table.Anywhere().lookUpAs(ctx, conn, part.IDs, m.ID()+" as id, "+m.Rank()+" as at, "+key+" as key", query,
+			func(row pgx.CollectableRow) (id string, err error) {
+				var rank int
+				err = row.Scan(&id, &rank)
+				ranks[tables.storedID(part, id)] = rank
+				return id, err
+			})
+		if err != nil {
+			return nil, fault.Wrap(err, "compare rows of %s", part.Table)
+		}
+	}
+	return ranks, nil
+}

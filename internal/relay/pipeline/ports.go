@@ -178,7 +178,7 @@ type HoldList interface {
 	ReadStates(ctx context.Context, ids []string) (map[string]record.HoldState, error)
 	// AddFollowers adds followers before the checkpoint reaches them. It returns their ids, without those that had an entry already.
 	AddFollowers(ctx context.Context, followers []record.HoldEntry) (listed []string, _ error)
-	// AddRetried adds those of the retried events that have no entry, before the events that were parked later. It returns their ids.
+	// AddRetried adds the retried events that have no entry and are older than their holds, at the front. It returns their ids.
 	AddRetried(ctx context.Context, retried []record.HoldEntry) (added []string, _ error)
 	// FindUnblocked returns those of the aggregates whose hold doesn't begin with a blocking event, each with the id of its first
 	// entry. That id is empty if the hold is. After a transient error, the result is empty.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/event"
 	"outbox-relay/internal/recovery"
@@ -70,7 +71,7 @@ func acquire(ctx context.Context, e *endpoints.Conns, past *Past, p preparation)
 	}
 	// The slot delivers no event that has committed before its confirmed LSN.
 	delivered := slices.MaxFunc([]event.Position{held.checkpoint.Position, {Commit: held.plan.Confirmed}}, event.Position.Compare)
-	holds, err := e.DB.Store.ReadHolds(ctx, delivered)
+	holds, err := readHolds(ctx, e, delivered)
 	if err != nil {
 		return acquisition{}, err
 	}
@@ -95,4 +96,21 @@ func acquire(ctx context.Context, e *endpoints.Conns, past *Past, p preparation)
 		walEnd:      now.WALEnd,
 		publication: now.Publication,
 	}, nil
+}
+
+// readHolds returns the holds for a session that begins after a position. The first session after an upgrade flags their followers.
+func readHolds(ctx context.Context, e *endpoints.Conns, after event.Position) (record.Holds, error) {
+	facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
+	if err != nil {
+		return record.Holds{}, err
+	}
+	if !facts.FlagsFollowers {
+		if err := e.DB.Store.FlagFollowers(ctx); err != nil {
+			return record.Holds{}, err
+		}
+		if err := facts.NoteFollowersFlagged(ctx); err != nil {
+			return record.Holds{}, err
+		}
+	}
+	return e.DB.Store.ReadHolds(ctx, after)
 }

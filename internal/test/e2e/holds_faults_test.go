@@ -159,3 +159,43 @@ func TestRefusedJobsFailAlone(t *testing.T) {
 		})
 	}
 }
+
+// With OUTBOX_FOLLOW=rows, an event that is parked by hand gets no entry either.
+func TestNewerEventWithoutAnEntryWaitsForTheHold(t *testing.T) {
+	eachHoldSetup(t, func(h *holdSetup) {
+		r := h.streaming()
+		first := h.commit("a", badHeaders, 1)
+		newer := h.commit("a", "null", 1)
+		h.awaitParked(2)
+		requireLeaves(h, r)
+		h.exec(`delete from outbox_relay_holds where id = $1`, newer[0])
+		h.streaming()
+		h.retry(newer...)
+		h.passOther()
+		h.awaitParked(2)
+		h.repairAndRetry(first...)
+		h.requireNext(first, newer)
+	})
+}
+
+// The last release has parked the followers in a backfill, and has released one that then had a fault of its own.
+func TestFollowersOfTheLastReleaseAreKnown(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	h := setupBuiltInHolds(t)
+	first := h.commit("a", badHeaders, 1)
+	backfilled := h.commit("a", "null", 1)
+	old := testenv.StartBinary(h, testenv.ReleaseBinary(h, "07a2b110"), h.asRelay(h.with()), "run")
+	h.awaitParked(2)
+	faulty := h.commit("b", badHeaders, 2)
+	h.awaitParked(4)
+	h.deleteRows(faulty[0])
+	h.awaitRows(1, "events where aggregate_id = 'b' and failed_attempts = 2")
+	requireLeaves(h, old)
+
+	h.streaming()
+	h.deleteRows(first[0], backfilled[0], faulty[1])
+	h.awaitRows(0, "outbox_relay_holds")
+	h.requireProblem("stream_gap", "ids "+backfilled[0]+")")
+}

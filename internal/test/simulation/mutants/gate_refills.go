@@ -67,7 +67,7 @@ var brokenRefills = []guardedFault{
 		stories,
 	},
 	{
-		fault{"refill: an emptied row is sent as the lost event", pipeline + "refill.go", "return row.Event.Checksum() != m.Checksum", "return false"},
+		fault{"refill: an emptied row is sent as the lost event", pipeline + "refill.go", "return row.Event.Checksum().Contradicts(m.Checksum)", "return false"},
 		stories,
 	},
 	{

@@ -98,8 +98,9 @@ var holdStatements = []model{
 	{" as held_aggregate ", (*statementCall).listHeldAggregates},
 	{" as listed_commit ", (*statementCall).listFollowersAhead},
 	{" as held_id", (*statementCall).readHoldEntries},
-	{" as lost_id ", none}, // No history deletes a follower.
-	{"prepended as (insert into", changeHolds(func(*statementCall) []holdEntry { return nil })}, // Each parked event has an entry.
+	{" as lost_id ", none},  // No history deletes a follower.
+	{" as first_id", none},  // Each parked event has an entry.
+	{" as entry_id ", none}, // No history begins with holds.
 	{"do nothing returning outbox, id)", changeHolds((*statementCall).appendHolds)},
 	{"removed as (delete from", changeHolds((*statementCall).removeHolds)},
 }
