@@ -151,30 +151,26 @@ func (l *inboxLab) awaitAckOfRemovedMessage(config string) *testenv.NATSProcess 
 	server := l.useNATSProcesses(testenv.OldestNATS, 1, jetstream.WorkQueuePolicy)[0]
 	natsURL := "NATS_URL=" + server.URL()
 	state := filepath.Join(server.Store(), "jetstream", "$G", "streams", "EVENTS", "obs", "recorder", "o.dat")
-	restart := func(meanwhile func()) {
-		server.Terminate()
-		testenv.Eventually(l, "the server's end", func() bool { return !server.Running() })
-		meanwhile()
-		server.Start()
-		l.awaitStream()
-	}
 	l.stop(l.startRecorder(natsURL, "TIMEOUT_MILLIS=1000"))
 	l.sendEvent("events.user.created", "stays")
 	l.sendPlaced("1")
 	testenv.Eventually(l, "a delivery", l.takeOneMessage)
+	// A server that shuts down doesn't wait for a write of this file that has begun. Source: consumerFileStore.Stop in nats-server.
 	var oldState []byte
-	restart(func() {
-		var err error
-		oldState, err = os.ReadFile(state)
-		l.must(err)
+	testenv.Eventually(l, "the delivery in the consumer's file", func() bool {
+		const pendingCount = 6 // its offset while all sequences are below 128; see encodeConsumerState
+		oldState, _ = os.ReadFile(state)
+		return len(oldState) > pendingCount && oldState[pendingCount] == 1
 	})
 	p := l.startRecorder(natsURL, "TIMEOUT_MILLIS=1000")
 	l.awaitIdle("recorder")
 	l.stop(p)
-	restart(func() {
-		l.must(os.WriteFile(state, oldState, 0o600))
-		server.Configure(config)
-	})
+	server.Terminate()
+	testenv.Eventually(l, "the server's end", func() bool { return !server.Running() })
+	l.must(os.WriteFile(state, oldState, 0o600))
+	server.Configure(config)
+	server.Start()
+	l.awaitStream()
 	return server
 }
 
