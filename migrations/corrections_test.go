@@ -167,6 +167,36 @@ func TestCorrectionIsRefusedWhateverTheRoleMayRead(t *testing.T) {
 	})
 }
 
+func TestNewOwnerAddsPartitionsBeforeMigrate(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	target := usual
+	target.Partitioned = true
+	_, conn := made(t, target)
+	owner := role(t, conn, "owner")
+	execute(t, conn, `grant create on schema public to `+owner+`; alter table events owner to `+owner+`; set role `+owner)
+	if added := query[int](t, conn, `select count(*)::int from outbox_relay_add_partitions('events', 'day', 1)`); added != 2 {
+		t.Errorf("%d partitions were added, want 2", added)
+	}
+	execute(t, conn, `reset role`)
+}
+
+// Any role can give the function to a trigger of its own table. A search there would run its casts with the owner's privileges.
+func TestCorrectionGuardLeavesAnotherRolesTableAlone(t *testing.T) {
+	testenv.CI(t)
+	t.Parallel()
+	_, conn := made(t, usual)
+	execute(t, conn, `set role `+role(t, conn, "other"))
+	execute(t, conn, `create temporary table own (id text default 'event_' || gen_random_ulid(), aggregate_type text, aggregate_id text, event_type text);
+		create constraint trigger check_outbox_delete after delete or update on own deferrable initially deferred
+			for each row execute function outbox_relay_refuse_correction()`)
+	const addOwnRow = `insert into own default values;`
+	if err := commitEach(t, conn, addOwnRow+`delete from own;`+addOwnRow); err != nil {
+		t.Errorf("the function has searched the table: %v", err)
+	}
+	execute(t, conn, `drop table own; reset role`)
+}
+
 func TestCorrectionGuardSurvivesRenames(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()

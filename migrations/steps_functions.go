@@ -62,7 +62,7 @@ func (t Target) functions() []function {
 	return append(common, []function{
 		guard("outbox_relay_refuse_copy"),
 		guard("outbox_relay_refuse_update"),
-		{file: correctionFunction, name: t.correctionFunction(), private: true, needed: strconv.FormatBool(!t.isAdopted())},
+		{file: correctionFunction, name: t.correctionFunction(), needed: strconv.FormatBool(!t.isAdopted())},
 		shared("outbox_relay_check_partition_key", "regclass"),
 		shared("outbox_relay_add_partitions", "regclass, text, int"),
 		{file: "outbox_relay_drop_partitions", name: "outbox_relay_drop_partitions", arguments: "regclass, interval", private: true},

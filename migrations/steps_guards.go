@@ -103,8 +103,7 @@ func (t Target) needsGuard(name, isCurrent string) []string {
 	}
 }
 
-// correctionOwnerStep gives the function of deleteGuard to the table's owner. Otherwise it checks nothing, and that role can't
-// create partitions, which needs EXECUTE on the functions of the table's triggers.
+// correctionOwnerStep gives the function of deleteGuard to the table's owner. Otherwise it checks nothing.
 func (t Target) correctionOwnerStep() step {
 	statement := `select format('alter function %s owner to %s', tgfoid::regprocedure, relowner::regrole)
     from pg_proc, pg_class, ` + findGuard(deleteGuard) + ` and pg_proc.oid = tgfoid and pg_class.oid = tgrelid and proowner <> relowner`

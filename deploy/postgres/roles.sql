@@ -23,7 +23,7 @@ grant usage on schema public to relay, outbox_writer;
 -- These work with the owner's rights. A database that was copied without privileges lets everybody execute them.
 revoke execute on function outbox_emit(text, text, text, text, jsonb), outbox_emit(text, text, bytea, text, jsonb),
     outbox_relay_ask(regclass, text), outbox_relay_drop_partitions(regclass, interval),
-    outbox_relay_emit_deferred(regclass, name), outbox_relay_refuse_correction() from public;
+    outbox_relay_emit_deferred(regclass, name) from public;
 
 -- The application: GRANT outbox_writer TO its role. It inserts events and learns
 -- their ids; it reads and changes none.

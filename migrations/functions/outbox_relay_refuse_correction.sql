@@ -8,7 +8,8 @@
 -- SET CONSTRAINTS fires the trigger, too: Django's tests do that before they roll back. So a delete doesn't raise the error.
 -- It defers the trigger again, and updates the kept row without changing it. That fires the trigger at the commit.
 --
--- It runs as the table's owner, since the application may lack SELECT.
+-- It runs as the table's owner, since the application may lack SELECT. Yet every role keeps EXECUTE, which a new owner of the
+-- table needs to create partitions. Only a trigger can call it, and it does nothing for a table of another owner.
 create or replace function {refuse_correction}() returns trigger as $$
 declare
     outbox      constant regclass := coalesce(pg_partition_root(tg_relid), tg_relid::regclass);

@@ -117,11 +117,11 @@ func TestDumpLetsNobodyElseEmit(t *testing.T) {
 	copied.requireClosed()
 }
 
-// requireClosed requires that only those who were given a function may use the owner's rights by it.
+// requireClosed requires that only those who were given a function may use the owner's rights by it. Nobody can call a trigger's function.
 func (b *bundle) requireClosed() {
 	b.Helper()
 	if open := b.text(`select coalesce(string_agg(p.oid::regprocedure::text, ', '), '') from pg_proc p, aclexplode(coalesce(proacl, acldefault('f', proowner))) a
-		where a.grantee = 0 and p.prosecdef and p.proname like 'outbox%'`); open != "" {
+		where a.grantee = 0 and p.prosecdef and p.prorettype <> 'trigger'::regtype and p.proname like 'outbox%'`); open != "" {
 		b.Errorf("anybody may execute %s", open)
 	}
 }

@@ -15,6 +15,10 @@ var brokenMigrations = []guardedFault{
 		corrections,
 	},
 	{
+		fault{"migrations: the search for a correction reads another role's table", refuseCorrection, " and pg_get_userbyid(relowner) = current_user", ""},
+		guard{"migrations", "TestCorrectionGuardLeavesAnotherRolesTableAlone"},
+	},
+	{
 		fault{"migrations: a new column stops a subscription", "migrations/check_subscribers.sql", "if suspects is not null then", "if false then"},
 		endToEnd("TestUpgradeWaitsForTheSubscriber"),
 	},
