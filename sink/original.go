@@ -35,7 +35,7 @@ type Identity struct {
 	// Server is the same for all relays of one running Postgres server, and differs on each copy of that server.
 	Server string
 	// Outbox is the same for an outbox and its copies, and differs for an outbox that was set up separately. If it is empty, this relay
-	// counts as the original of every relay on another server.
+	// counts as the original of every relay on another server, unless a relay with a name answers, too.
 	Outbox string
 }
 
@@ -79,12 +79,14 @@ func (c *Client) signal(subject string) error {
 }
 
 // AnswerCopies answers FindOriginal of the relays that read from another Postgres server, until stop is called. It answers only
-// while isAlive returns true.
+// while isAlive returns true. It answers with its outbox's name and without, since a copy may run a release that hears no names.
 func (c *Client) AnswerCopies(own Identity, isAlive func() bool) (stop func(), _ error) {
 	prefix := c.signalSubject("ask", "")
 	questions, err := c.nc.Subscribe(prefix+"*", func(question *nats.Msg) {
 		if asker := strings.TrimPrefix(question.Subject, prefix); asker != own.Server && isAlive() {
-			_ = c.signal(c.answerSubject(asker, own.Outbox)) // The asker repeats its question.
+			for _, outbox := range slices.Compact([]string{own.Outbox, ""}) {
+				_ = c.signal(c.answerSubject(asker, outbox)) // The asker repeats its question.
+			}
 		}
 	})
 	if err != nil {
@@ -99,8 +101,8 @@ func (c *Client) AnswerCopies(own Identity, isAlive func() bool) (stop func(), _
 // FindOriginal reports whether a relay of this outbox is reading from another Postgres server, and publishes to the same stream or
 // subjects. It returns an error if no relay has answered, and JetStream hasn't either: the question may then have reached nobody.
 func (c *Client) FindOriginal(ctx context.Context, own Identity) (isRunning bool, err error) {
-	answers := make(chan *nats.Msg, 16)
-	for _, outbox := range slices.Compact([]string{"", own.Outbox}) {
+	answers := make(chan *nats.Msg, 256)
+	for _, outbox := range []string{"*", ""} {
 		subject := c.answerSubject(own.Server, outbox)
 		subscription, err := c.nc.ChanSubscribe(subject, answers)
 		if err != nil {
@@ -131,13 +133,23 @@ func (c *Client) askForOriginal(ctx context.Context, own Identity, answers <-cha
 		deadline = asked.Add(originalWait)
 	}
 	select {
-	case <-answers:
-		return true, nil
 	case <-time.After(time.Until(deadline)):
 	case <-ctx.Done():
 	}
-	if len(answers) > 0 {
+	if c.isOriginalAmong(answers, own) {
 		return true, nil
 	}
 	return false, cmp.Or(unanswered, context.Cause(ctx))
+}
+
+// isOriginalAmong takes the answers that have arrived. One without a name counts only if no other outbox's relay can have sent it.
+func (c *Client) isOriginalAmong(answers <-chan *nats.Msg, own Identity) bool {
+	heard := map[string]bool{}
+	for len(answers) > 0 {
+		heard[(<-answers).Subject] = true
+	}
+	if own.Outbox != "" && heard[c.answerSubject(own.Server, own.Outbox)] {
+		return true
+	}
+	return len(heard) == 1 && heard[c.answerSubject(own.Server, "")]
 }

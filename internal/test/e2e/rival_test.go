@@ -212,16 +212,27 @@ func TestServiceFromTheSameImageIsNoClone(t *testing.T) {
 	billing.requireStream(append(ids, billing.insert(1)...))
 }
 
-// During a rolling deploy, the original can still run a release whose answer names no outbox.
-func TestCloneHearsAnOriginalOfRelease130(t *testing.T) {
+// During a rolling deploy, either side can still run a release that knows no names of outboxes.
+func TestCloneAndOriginalOfDifferentReleasesMeet(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	b := setupFreshOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
-	b.useAnyStream(jetstream.StreamConfig{})
-	b.pastRun(1)
-	clone := b.startCopy(b.takeSnapshot(""))
-	testenv.StartBinary(t, testenv.ReleaseBinary(t, "07a2b110"), b.asRelay(b.with()), "run").WaitLog("msg=streaming")
-	b.requireStatus("published", b.insert(1))
-	clone.start().WaitLog("for it to stop")
+	for _, older := range []string{"original", "clone"} {
+		t.Run("older "+older, func(t *testing.T) {
+			t.Parallel()
+			start := func(b *bundle, role string) *testenv.Relay {
+				if role == older {
+					return testenv.StartBinary(t, testenv.ReleaseBinary(t, "07a2b110"), b.asRelay(b.with()), "run")
+				}
+				return b.start()
+			}
+			b := setupFreshOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+			b.useAnyStream(jetstream.StreamConfig{})
+			b.pastRun(1)
+			clone := b.startCopy(b.takeSnapshot(""))
+			start(b, "original").WaitLog("msg=streaming")
+			b.requireStatus("published", b.insert(1))
+			start(clone, "clone").WaitLog("for it to stop")
+		})
+	}
 }
