@@ -3,7 +3,8 @@ package checkpoint
 // This file has the statements on outbox_relay_holds. record.HoldEntry explains the terms.
 //
 // The rows of the outbox decide whether an entry still counts, since operators retry and delete rows without touching this table.
-// An entry has a commit_lsn if and only if its event is an unpublished follower. The value is 0/0 unless AddFollowers has written it.
+// An entry has a commit_lsn if and only if its event is an unpublished follower. AddFollowers stores the follower's position there.
+// Other statements store 0/0, which only flags the entry.
 
 import (
 	"context"

@@ -52,8 +52,8 @@ func (q *statement) addPublishedFollowers(items []tracker.Item) {
 
 // findLostAmong passes the ids of the lost followers among the entries to visit, if there are any.
 //
-// The entries' states must have been read before. The relay may publish and delete a row at any time, and only this order
-// tells that from a loss. An event that is kept whole among the leftovers isn't lost.
+// The caller reads the rows' states first, and this function then reads which entries are still followers. In the other order, a row
+// that the relay publishes and deletes in between would look lost. An event that is kept whole among the leftovers isn't lost.
 func (s *Store) findLostAmong(ctx context.Context, entries []record.HoldEntry, visit func(ids []string) error) error {
 	var deleted []string
 	for _, entry := range entries {

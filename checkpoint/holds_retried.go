@@ -11,8 +11,10 @@ import (
 	"outbox-relay/checkpoint/record"
 )
 
-// prependToHolds adds entries before all those that appendToHolds has added, which have positive places. An entry goes right before
-// the next one of the list that has a negative place already. Without such a one, it goes after all negative places, and leaves room.
+// prependToHolds adds entries before all those that appendToHolds has added, which have positive places.
+//
+// If a later event of the arguments already has a negative place, the new entry goes right before it. Otherwise it goes after the
+// aggregate's negative places, at a distance of 2^20 for later insertions.
 const prependToHolds = `,
 	retried as materialized (select u.*, h.place
 		from advanced, unnest(@hold_outboxes::oid[], @hold_ids::text[], @hold_aggregates::bigint[]) with ordinality as u(outbox, id, aggregate, number)
@@ -21,7 +23,8 @@ const prependToHolds = `,
 		select outbox, id, aggregate, coalesce(number + next_offset, (number << 20) + coalesce(last_place, -1::bigint << 62))
 		from (select *, min(place - number) filter (where place < 0) over (partition by outbox, aggregate order by number desc) as next_offset,
 				max(case when is_first then (select max(h.place) from {holds} as h
-					where h.outbox = marked.outbox::regclass and h.aggregate = marked.aggregate and h.place < 0) end) over (partition by outbox, aggregate) as last_place
+					where h.outbox = marked.outbox::regclass and h.aggregate = marked.aggregate and h.place < 0) end)
+					over (partition by outbox, aggregate) as last_place
 			from (select *, number = min(number) over (partition by outbox, aggregate) as is_first from retried) as marked) as listed
 		where place is null on conflict (outbox, id) do nothing returning outbox, id)`
 

@@ -114,7 +114,7 @@ func (a streamAPI) ackRemoved(ctx context.Context, first, last uint64) error {
 		return err
 	}
 	if limit := a.countListableGaps(info); info.State.NumDeleted > limit {
-		return fmt.Errorf("the stream has %d gaps, and only %d fit into an answer of NATS", info.State.NumDeleted, limit)
+		return fmt.Errorf("events wait: the stream has %d removed messages, and only %d fit into an answer of NATS", info.State.NumDeleted, limit)
 	}
 	info, err = a.readStream(ctx, true)
 	for _, sequence := range info.State.Deleted {

@@ -67,7 +67,7 @@ begin
             end if;
         end loop;
         if suspects is not null then
-            raise exception 'nothing was migrated, since publication % would send new columns (%), and can thus stop %: %',
+            raise exception 'nothing was migrated: publication % would send new columns (%), and a subscriber that lacks them stops. It may be read by %: %',
                 quote_ident(affected.pubname), affected.column_names, array_to_string(suspects, ' and '), {remedy};
         end if;
     end loop;

@@ -103,7 +103,7 @@ func (l *leafLab) requireReadable() {
 	if !slices.Equal(got, want) {
 		l.Errorf("the tail is\n%+v, want\n%+v", got, want)
 	}
-	if got, want := l.readThrough(l.client.View().Sparing()), l.readThrough(l.hub.View().Named("EVENTS")); got != want {
+	if got, want := l.readThrough(l.client.View().ProtectingLeafLink()), l.readThrough(l.hub.View().Named("EVENTS")); got != want {
 		l.Errorf("the view reads\n%s\nwant\n%s", got, want)
 	}
 	if l.log.has("denies a permission") {
@@ -162,7 +162,7 @@ func TestLargeMessagesAreReadBehindALeafNode(t *testing.T) {
 }
 
 // Without a direct get or a consumer, only a reader that protects events risks the link.
-func TestSparingReaderRisksNoLink(t *testing.T) {
+func TestLinkProtectingReaderRisksNoLink(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -185,21 +185,21 @@ func TestSparingReaderRisksNoLink(t *testing.T) {
 				return err
 			}
 			l.publish("small", 10)
-			l.must(readFirst(l.client.View().Sparing()))
+			l.must(readFirst(l.client.View().ProtectingLeafLink()))
 
 			l.publish("half", largePayload/2)
 			l.publish("other-half", largePayload/2)
-			if err := readFirst(l.client.View().Sparing()); !errors.Is(err, streamview.ErrMayCutLink) {
-				t.Errorf("the sparing reader returns %v", err)
+			if err := readFirst(l.client.View().ProtectingLeafLink()); !errors.Is(err, streamview.ErrMayCutLink) {
+				t.Errorf("the link-protecting reader returns %v", err)
 			}
 			l.must(readFirst(l.client.View()))
-			l.must(readFirst(l.hub.View().Named("EVENTS").Sparing()))
+			l.must(readFirst(l.hub.View().Named("EVENTS").ProtectingLeafLink()))
 
 			config := l.stream.CachedInfo().Config
 			config.MaxMsgSize = largePayload * 2 / 3
 			_, err := l.hub.js.UpdateStream(t.Context(), config)
 			l.must(err)
-			l.must(readFirst(l.client.View().Sparing()))
+			l.must(readFirst(l.client.View().ProtectingLeafLink()))
 		})
 	}
 }
@@ -242,8 +242,8 @@ func TestLargeMessagesOfAClusterAreReadBehindALeafNode(t *testing.T) {
 	})
 }
 
-// A gateway carries answers of any size, so a sparing reader leaves nothing unread there.
-func TestSparingReaderReadsThroughAGateway(t *testing.T) {
+// A gateway carries answers of any size, so a link-protecting reader leaves nothing unread there.
+func TestLinkProtectingReaderReadsThroughAGateway(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	routes := []int{testenv.FreePort(t), testenv.FreePort(t), testenv.FreePort(t)}
@@ -269,7 +269,7 @@ func TestSparingReaderReadsThroughAGateway(t *testing.T) {
 	l.must(err)
 	l.publish("large", largePayload)
 	testenv.Eventually(t, "the gateway", func() bool { return l.client.TryInfo(t.Context(), "EVENTS") == nil })
-	if m, err := l.client.View().Sparing().Next(t.Context(), 1, streamview.AnySubject); m == nil || err != nil {
+	if m, err := l.client.View().ProtectingLeafLink().Next(t.Context(), 1, streamview.AnySubject); m == nil || err != nil {
 		t.Errorf("the message isn't read: %v", err)
 	}
 }

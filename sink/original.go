@@ -34,8 +34,8 @@ const (
 type Identity struct {
 	// Server is the same for all relays of one running Postgres server, and differs on each copy of that server.
 	Server string
-	// Outbox is the same for an outbox and its copies, and differs for an outbox that was set up separately. If it is empty, this relay
-	// counts as the original of every relay on another server, unless a relay with a name answers, too.
+	// Outbox is the same for an outbox and its copies, and differs for an outbox that was set up separately. If it is empty, any asker
+	// on another server treats this relay as its original, unless that asker also gets an answer with an Outbox.
 	Outbox string
 }
 
@@ -79,7 +79,7 @@ func (c *Client) signal(subject string) error {
 }
 
 // AnswerCopies answers FindOriginal of the relays that read from another Postgres server, until stop is called. It answers only
-// while isAlive returns true. It answers with its outbox's name and without, since a copy may run a release that hears no names.
+// while isAlive returns true. It answers both with and without Identity.Outbox, since older releases listen only for the latter.
 func (c *Client) AnswerCopies(own Identity, isAlive func() bool) (stop func(), _ error) {
 	prefix := c.signalSubject("ask", "")
 	questions, err := c.nc.Subscribe(prefix+"*", func(question *nats.Msg) {
@@ -142,7 +142,7 @@ func (c *Client) askForOriginal(ctx context.Context, own Identity, answers <-cha
 	return false, cmp.Or(unanswered, context.Cause(ctx))
 }
 
-// isOriginalAmong takes the answers that have arrived. One without a name counts only if no other outbox's relay can have sent it.
+// isOriginalAmong takes the answers that have arrived. One without an Outbox counts only if no other outbox's relay can have sent it.
 func (c *Client) isOriginalAmong(answers <-chan *nats.Msg, own Identity) bool {
 	heard := map[string]bool{}
 	for len(answers) > 0 {

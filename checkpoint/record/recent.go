@@ -94,7 +94,7 @@ type Recent struct {
 	OldUpTo uint64
 	// RestoredUpTo is the sequence up to which the list may come from a backup.
 	RestoredUpTo uint64
-	// Pauses has the sequences at which the stream has ended for a second or more, and the last one.
+	// Pauses has each sequence after which the relay recorded no message for a second or more. It includes the last listed sequence.
 	Pauses seqset.Set
 }
 

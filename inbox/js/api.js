@@ -119,7 +119,7 @@ class StreamAPI {
     const count = info.state.num_deleted ?? 0
     if (count === 0) return
     const limit = this.#countListableGaps(info)
-    if (count > limit) throw new Error(`the stream has ${count} gaps, and only ${limit} fit into an answer of NATS`)
+    if (count > limit) throw new Error(`events wait: the stream has ${count} removed messages, and only ${limit} fit into an answer of NATS`)
     const { deleted = [] } = (await this.#readStream(true)).state
     for (const sequence of deleted) {
       if (first <= sequence && sequence <= last) this.#nc.publish(`$JS.ACK.${this.#names}.1.${sequence}.1.0.0`, '+ACK')

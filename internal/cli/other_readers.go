@@ -46,7 +46,7 @@ const subscribersReadyFlag = "subscribers-ready"
 func newSubscriberCheck(tables []outbox.Table, goOn string) *migrations.SubscriberCheck {
 	return &migrations.SubscriberCheck{
 		Slot: tables[0].Slot,
-		Remedy: "first prepare each subscriber with this release: " + readers.DescribeSubscriberSteps(tables) +
+		Remedy: "first prepare each subscribing database, using this release of outbox-relay: " + readers.DescribeSubscriberSteps(tables) +
 			". Then, or if no subscription has this publication, " + goOn,
 	}
 }

@@ -37,7 +37,7 @@ func newLatestCache(admin Admin) *cache[latest] {
 		var all latest
 		all.err = admin.useEachStream(ctx, func(stream *streamview.Stream) error {
 			l := byStream[stream.Name]
-			err := l.readNew(ctx, stream.Sparing().Keeping(latestPayload))
+			err := l.readNew(ctx, stream.ProtectingLeafLink().Keeping(latestPayload))
 			byStream[stream.Name] = l
 			all.last = max(all.last, l.last)
 			all.messages = append(all.messages, l.messages...)

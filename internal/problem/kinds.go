@@ -177,7 +177,8 @@ var (
 		Remedy:         "if the table is locked, " + fault.AwaitLockHolder + "; otherwise run `outbox-relay doctor`",
 		RemedyInDoctor: "if the table is locked, " + fault.AwaitLockHolder + "; otherwise " + seeOtherChecks})
 	ReleaseRefused = declare(Kind{Name: "release_refused", Effect: DelaysTable, Lapses: true,
-		Message: "the relay can't write a logical message, so it can't release followers", Ended: "the relay can release followers again",
+		Message:        "events that waited behind a parked one can't be published: Postgres refuses the relay's logical message",
+		Ended:          "the relay can release followers again",
 		Remedy:         "`outbox-relay doctor` prints the grant if one is missing. Other aggregates continue, and the relay tries again every 5 s",
 		RemedyInDoctor: "other aggregates continue, and the relay tries again every 5 s; " + seeOtherChecks})
 	EventsDeferred = declare(Kind{Name: "events_deferred", Effect: DelaysTable,

@@ -23,8 +23,8 @@ type Missing struct {
 	// MayHaveRestarted is true if the relay has started, reconnected or seen a new leader since the last loss check. It matters only
 	// if Process or Recent.Server is empty.
 	MayHaveRestarted bool
-	// HidesRestarts is true if the stream's server can restart without any of these signs.
-	HidesRestarts bool
+	// MayMissRestarts is true if the stream's server can restart without changing Process or setting MayHaveRestarted.
+	MayMissRestarts bool
 	// CheckedUpTo is the stream's last sequence at the last loss check.
 	CheckedUpTo uint64
 	// IsSampled is true if messages across the list were read since the last sign of a restart. Until then, the server may count
@@ -38,7 +38,7 @@ type Verdict struct {
 	Lost seqset.Set
 	// Deleted has the listed messages that must stay away.
 	Deleted seqset.Set
-	// Unexplained has the messages that stay away, although they may be lost. They must be reported.
+	// Unexplained has the messages that may be lost or removed on purpose. The relay reports them instead of resending them.
 	Unexplained seqset.Set
 	// NeedsSamples is true if more messages may be lost than the server knows.
 	NeedsSamples bool
@@ -59,7 +59,7 @@ func (m Missing) Judge() Verdict {
 		v.Unexplained = suspect.Intersect(m.selectUnwatched())
 		v.Lost = suspect.Minus(v.Unexplained)
 		v.NeedsSamples = !m.IsSampled && !watched.Minus(missing).Minus(m.Removable).IsEmpty()
-	case m.HidesRestarts:
+	case m.MayMissRestarts:
 		v.Unexplained = m.selectFormerEnds(suspect.Intersect(watched))
 	}
 	if v.NeedsSamples {
@@ -93,8 +93,8 @@ func (m Missing) selectUpTo(listed uint64) seqset.Set {
 	return seqset.Between(1, listed)
 }
 
-// selectFormerEnds returns the runs with which the stream has ended for a while since the last loss check. An unseen power cut
-// leaves such a run, and new events may follow it before the relay looks again.
+// selectFormerEnds returns the ranges whose last sequence was the stream's last message for a second or more, at or after the last
+// loss check. An unseen power cut leaves such a range, and new events may follow it before the relay looks again.
 func (m Missing) selectFormerEnds(runs seqset.Set) seqset.Set {
 	return slices.DeleteFunc(runs, func(run seqset.Range) bool { return run.Last < m.CheckedUpTo || !m.Recent.Pauses.Has(run.Last) })
 }

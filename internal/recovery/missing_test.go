@@ -117,7 +117,7 @@ func TestJudgeMissing(t *testing.T) {
 		}, deleted: seqset.Between(11, 20)},
 		{name: "a replica on the connected server lacks the end", change: func(m *Missing) {
 			hideRestarts(m)
-			m.HidesRestarts = false
+			m.MayMissRestarts = false
 			m.Holes = seqset.Of(20)
 		}, deleted: seqset.Of(20)},
 	} {
@@ -134,7 +134,7 @@ func TestJudgeMissing(t *testing.T) {
 
 func hideRestarts(m *Missing) {
 	m.Process = ""
-	m.HidesRestarts = true
+	m.MayMissRestarts = true
 	m.Recent.Pauses = seqset.Of(20)
 }
 

@@ -5,7 +5,7 @@
 -- The trigger fires for each deleted row, and a search for each would take quadratic time. So a transaction searches each range
 -- of ids at most twice, and the kept rows are noted in local settings, which a rollback to a savepoint undoes with the rows.
 --
--- SET CONSTRAINTS fires the trigger, too: Django's tests do that before they roll back. So a delete doesn't raise the error.
+-- SET CONSTRAINTS fires the trigger, too: Django's tests do that before they roll back. So the call for a DELETE raises no error.
 -- It defers the trigger again, and updates the kept row without changing it. That fires the trigger at the commit.
 --
 -- It runs as the table's owner, since the application may lack SELECT. Yet every role keeps EXECUTE, which a new owner of the
@@ -66,7 +66,7 @@ begin
                 lowest := case when lowest is null then greatest(deleted, first_ms) else first_ms end;
                 search_from := lowest;
             end if;
-            -- Postgres plans this statement each time, so it leaves the grouping to the next.
+            -- Postgres plans this dynamic statement at each call, so keep it simple. The next statement does the grouping.
             execute format($search$
                 select array_agg(row(aggregate_type, aggregate_id, event_type)::text), array_agg(id::text)
                 from %s as old where id::text >= $1 and id::text < $2 and {is_own_row}$search$, outbox)

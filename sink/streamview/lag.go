@@ -37,7 +37,7 @@ func (l *LagMeter) Measure(ctx context.Context, view *Stream, consumers []Consum
 		}
 		stored, isKnown := earlier[c.formatPosition()]
 		if !isKnown && err == nil {
-			stored, err = view.Named(c.Stream).Sparing().readOldestTime(ctx, infos, c)
+			stored, err = view.Named(c.Stream).ProtectingLeafLink().readOldestTime(ctx, infos, c)
 			isKnown = err == nil
 			if errors.Is(err, ErrMayCutLink) { // Another stream may be readable.
 				err = nil

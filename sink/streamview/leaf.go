@@ -17,7 +17,7 @@ import (
 // AllowDirectRemedy says how to make every message readable behind a leaf node.
 const AllowDirectRemedy = "set allow_direct on the stream, and allow the user DIRECT.GET for it"
 
-// ErrMayCutLink says that a reader from Stream.Sparing has left a message unread.
+// ErrMayCutLink says that a reader from Stream.ProtectingLeafLink has left a message unread.
 var ErrMayCutLink = errors.New("the stream may be behind a leaf node, whose link would break at a large message: " + AllowDirectRemedy)
 
 // methodPause is how long a method that has failed isn't tried again. NATS logs each denial, and a leaf node's link can deny by silence.
@@ -72,12 +72,12 @@ func (m *Memory) NoteInfo(info jetstream.StreamInfo) {
 
 func (s *Stream) known() knownStream { return s.memory.update(s.Name, nil) }
 
-// Sparing returns a reader that returns ErrMayCutLink instead of risking a leaf node's link. It is for what only informs an operator.
+// ProtectingLeafLink returns a reader that returns ErrMayCutLink instead of risking a leaf node's link. Use it for diagnostics.
 // Other readers take that risk if nothing else works, since they protect events.
-func (s *Stream) Sparing() *Stream {
-	sparing := *s
-	sparing.isSparing = true
-	return &sparing
+func (s *Stream) ProtectingLeafLink() *Stream {
+	protecting := *s
+	protecting.protectsLeafLink = true
+	return &protecting
 }
 
 // mayCrossLeaf reports whether the stream's answers may pass a leaf node's link.
@@ -168,7 +168,7 @@ func (s *Stream) readRaw(ctx context.Context, q query) (*Message, error) {
 		s.memory.update(s.Name, func(known *knownStream) { known.failedAt[method] = time.Now() })
 	}
 	info := s.known().info
-	if s.isSparing && s.mayCutLink(info) && !s.mayUseGateway(info) && !s.fitsInBase64(info.State.Bytes) {
+	if s.protectsLeafLink && s.mayCutLink(info) && !s.mayUseGateway(info) && !s.fitsInBase64(info.State.Bytes) {
 		return nil, ErrMayCutLink
 	}
 	return nil, nil

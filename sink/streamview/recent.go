@@ -14,7 +14,7 @@ const recentMessages = 200
 // VisitRecent visits the stream's last messages, newest first, and in turns the last message of each subject, since busy
 // publishers hide the others. It creates no consumer, visits no message twice, and ends when visit returns false.
 func (s *Stream) VisitRecent(ctx context.Context, info jetstream.StreamInfo, visit func(*Message) bool) error {
-	s = s.Sparing()
+	s = s.ProtectingLeafLink()
 	s.createsNoConsumer = true
 	subjects := slices.Sorted(maps.Keys(s.CountBySubject(ctx, info)))
 	seen := map[uint64]bool{}

@@ -50,7 +50,7 @@ func (s *Stream) CountEvictedBySubject(ctx context.Context, info jetstream.Strea
 		unread = min(unread, info.State.LastSeq-floor)
 		if unread > 0 && unread+n > limit && lookups < maxListed {
 			lookups++
-			if m, err := s.Sparing().Next(ctx, floor+1, subject); m == nil && err == nil {
+			if m, err := s.ProtectingLeafLink().Next(ctx, floor+1, subject); m == nil && err == nil {
 				unread = 0
 			}
 		}

@@ -38,7 +38,7 @@ func (s *Stream) SampleMissing(ctx context.Context, known MissingSequences, amon
 	reads.SetLimit(s.parallel)
 	for i, sequence := range samples {
 		reads.Go(func() error {
-			switch next, err := s.Sparing().Next(reading, sequence, AnySubject); {
+			switch next, err := s.ProtectingLeafLink().Next(reading, sequence, AnySubject); {
 			case err != nil:
 				return err
 			case next == nil:

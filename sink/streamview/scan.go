@@ -25,7 +25,7 @@ const (
 
 // Scan visits the messages from first to last in order. It reads through a temporary consumer where it can. Only the
 // stream's leader decides that a message is absent, so a lost delivery or a lagging replica leaves no gap. If asking the leader
-// could cut a leaf node's link, two deliveries in a row show that, too.
+// could cut a leaf node's link, two consecutive deliveries prove that the sequences between them are absent.
 func (s *Stream) Scan(ctx context.Context, config jetstream.StreamConfig, first, last uint64, visit func(*Message) error) error {
 	c := cursor{stream: s, next: max(first, 1), last: last, visit: visit}
 	for c.next <= last {

@@ -52,7 +52,7 @@ type Stream struct {
 	ask  AskFunc
 
 	memory            *Memory
-	isSparing         bool // see Sparing
+	protectsLeafLink  bool // see ProtectingLeafLink
 	createsNoConsumer bool // not even to read a message behind a leaf node
 
 	// gets has a token for each request for a message, whose answer can be as large as the server allows. Copies share it.

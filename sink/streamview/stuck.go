@@ -96,7 +96,7 @@ func (s *Stream) FindStuck(ctx context.Context, info jetstream.StreamInfo, c Con
 	if !c.MayBeStuck() {
 		return nil, nil
 	}
-	s = s.Sparing()
+	s = s.ProtectingLeafLink()
 	since := c.lastProgress()
 	mayLoop := c.mayLoop()
 	oldest, err := s.findOldest(ctx, info, c)

@@ -28,7 +28,7 @@ migrate:
   # Existing roles, which get the rights that they need: that in secrets.POSTGRES_URL, and the application's.
   grantRelay: relay
   grantWriter: ""
-  # Set this for one upgrade, if the job has refused to add a column, and you have prepared each subscriber of Postgres.
+  # Set this for one upgrade, if the job has refused to add a column, and you have prepared each database that subscribes to this one.
   subscribersReady: false
   # For the pods of the jobs migrate and drop. They don't get the relay's labels and annotations,
   # since these may inject a sidecar that keeps a job from ending.

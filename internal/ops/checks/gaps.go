@@ -91,7 +91,7 @@ func describeLostFollowers(gap provenance.Gap, _ facts.Settings) *fault.Error {
 
 func describeHole(gap provenance.Gap, s facts.Settings) *fault.Error {
 	repair := adviseRepair(s, "publish them again with `outbox-relay verify --repair` as the table's owner. "+
-		"If they were the stream's oldest messages, add --from with a time before them",
+		"If they were the stream's oldest messages, add --from with a time before them, and afterwards "+acceptGaps,
 		"no row is left to repair them from: "+writeAndAccept)
 	return &fault.Error{What: gap.Hole.String() + ", as the relay found at " + figure.Time(gap.At),
 		Remedy: "if they were deleted on purpose, " + acceptGaps + "; otherwise, as after a power cut at NATS, " + repair}

@@ -169,7 +169,7 @@ func (r Routes) isOursAlone(ctx context.Context, stream *streamview.Stream, conf
 	}
 	hasHadEvents := false
 	for _, c := range unmatched[:min(len(unmatched), sampledConsumers)] {
-		last, _ := stream.Sparing().Last(ctx, c.Filters()...) // a message that can't be read is no evidence
+		last, _ := stream.ProtectingLeafLink().Last(ctx, c.Filters()...) // a message that can't be read is no evidence
 		if last == nil {
 			continue
 		}

@@ -90,7 +90,7 @@ func (r *Result) AddMessages(ctx context.Context, stream *streamview.Stream) err
 	if err != nil {
 		return err
 	}
-	stream = stream.Sparing().Keeping(r.maxContent)
+	stream = stream.ProtectingLeafLink().Keeping(r.maxContent)
 	subjects := streamview.NewSubjectCounts(stream.CountBySubject(ctx, info))
 	consumers, complete, err := stream.Consumers(ctx)
 	if err != nil {

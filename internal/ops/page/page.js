@@ -18,7 +18,7 @@ const unit = (n, name) => `${(n < 10 ? tenth : whole).format(n)}\u00a0${name}`;
 function size(n) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB"];
   let i = 0;
-  // 999.5 would be rounded to "1,000", and the relay accepts no size with a comma.
+  // 999.5 would be rounded to "1,000", and the relay refuses a size such as "1,000 KiB".
   for (; n >= 999.5 && i < units.length - 1; i++) n /= 1024;
   return unit(n, units[i]);
 }

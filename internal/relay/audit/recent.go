@@ -33,7 +33,7 @@ var errNotCompared = errors.New("NATS hasn't said which messages the stream lack
 func DescribeMissing(recent record.Recent, reading sink.MissingSequences) recovery.Missing {
 	stream := reading.Stream
 	return recovery.Missing{Recent: recent, Front: stream.Front, Holes: stream.Holes, Removable: stream.Removable, Process: reading.Process,
-		HidesRestarts: reading.HidesRestarts, IsSampled: reading.IsSampled}
+		MayMissRestarts: reading.MayMissRestarts, IsSampled: reading.IsSampled}
 }
 
 // CheckForLoss is the step of the job that compares the list with the stream. It pauses first, since the start has just compared them.

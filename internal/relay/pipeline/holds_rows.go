@@ -104,7 +104,7 @@ func (h *holds) sendUnlessHeld(index uint64, row *mapping.Row) error {
 	p := h.publisher
 	e := &row.Event
 	isFollower := string(e.Status) == "failed" && p.kind().sends == pendingRowsAndFollowers
-	// The sender takes the status "failed" for an event with a fault of its own.
+	// Clear a follower's status. Otherwise the sender would treat it as an event that was parked for its own fault.
 	if isFollower {
 		e.Status = nil
 	}

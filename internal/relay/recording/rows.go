@@ -74,7 +74,7 @@ func (t *Rows) States(ctx context.Context, ids []string, ifLocked rowread.LockPo
 func (t *Rows) Read(ctx context.Context, query rowread.Query) ([]*rowread.Page, error) {
 	read := t.readVisible
 	if query.IfLocked == rowread.LeaveToSweep {
-		read = t.readCommitted
+		read = t.readOnceVisible
 	}
 	pages, err := read(ctx, query)
 	if err != nil {

@@ -21,8 +21,8 @@ import (
 // This file has the methods of Rows for OUTBOX_FOLLOW=rows. The query that reads the rows also takes the gate's snapshot, on the
 // gate's connection. Only the goroutine that reads the slot may call them, while nobody else uses the gate.
 
-// readCommitted is Read for rowread.LeaveToSweep.
-func (t *Rows) readCommitted(ctx context.Context, query rowread.Query) ([]*rowread.Page, error) {
+// readOnceVisible is Read for rowread.LeaveToSweep.
+func (t *Rows) readOnceVisible(ctx context.Context, query rowread.Query) ([]*rowread.Page, error) {
 	xid := query.AwaitedXID
 	for {
 		pages, err := t.readOnce(ctx, query)
@@ -46,7 +46,7 @@ func (t *Rows) readCommitted(ctx context.Context, query rowread.Query) ([]*rowre
 // readOnce reads the wanted rows, whether or not they are visible. If the relay has one table, it waits while that table is locked.
 func (t *Rows) readOnce(ctx context.Context, query rowread.Query) ([]*rowread.Page, error) {
 	requests, pages := t.makeRequests(query, &t.gatePlans)
-	read := t.readOnlyTable
+	read := t.readSingleTable
 	if t.tables.Several() {
 		read = t.readSeveralTables
 	}
@@ -56,7 +56,7 @@ func (t *Rows) readOnce(ctx context.Context, query rowread.Query) ([]*rowread.Pa
 	return pages, nil
 }
 
-func (t *Rows) readOnlyTable(ctx context.Context, requests []*rowread.Request) error {
+func (t *Rows) readSingleTable(ctx context.Context, requests []*rowread.Request) error {
 	err := t.retryLocked(ctx, requests[0].Wanted.IDs[0], func() (err error) {
 		t.readPages(ctx, requests)
 		for _, q := range requests {

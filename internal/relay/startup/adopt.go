@@ -114,7 +114,7 @@ func (a *Adoption) Apply(ctx context.Context, begin func(step string)) error {
 	if err := a.claimUnchanged(ctx, plan); err != nil {
 		return err
 	}
-	// Every plan declares a move, even if the source is the same either way: the slot or the database can still get another name.
+	// If the database may be a copy, record the move even without the step KeepSource. Otherwise a later rename would make the start ask again.
 	if err := a.keepSource(ctx); err != nil {
 		return err
 	}

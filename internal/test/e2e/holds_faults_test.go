@@ -126,7 +126,7 @@ func TestRefusedReleaseHoldsOnlyItsAggregate(t *testing.T) {
 	h := setupBuiltInHolds(t)
 	r := h.streaming()
 	follower := h.refuseRelease()
-	r.WaitLog("it can't release followers")
+	r.WaitLog("Postgres refuses the relay's logical message")
 	h.passOther()
 	requireNotLogged(h, r, "session ended")
 

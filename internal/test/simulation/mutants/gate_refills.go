@@ -54,7 +54,7 @@ var brokenRefills = []guardedFault{
 		guard{"internal/recovery", "TestJudgeMissing"},
 	},
 	{
-		fault{"refill: an unseen power cut counts as a deletion", "internal/recovery/missing.go", "case m.HidesRestarts:", "case false:"},
+		fault{"refill: an unseen power cut counts as a deletion", "internal/recovery/missing.go", "case m.MayMissRestarts:", "case false:"},
 		guard{"internal/recovery", "TestJudgeMissing"},
 	},
 	{
