@@ -108,7 +108,7 @@ func recordEvents(ctx context.Context, store *checkpoint.Store, table outbox.Tab
 	previous := uint64(batch * len(ids))
 	items := make([]tracker.Item, len(ids))
 	for i, id := range ids {
-		items[i] = tracker.Item{ID: []byte(id), Outcome: tracker.Stored, Sequence: previous + uint64(i) + 1}
+		items[i] = tracker.Item{ID: []byte(id), XID: 1, Checksum: 1, Outcome: tracker.Stored, Sequence: previous + uint64(i) + 1}
 	}
 	position := event.Position{Commit: 1, Ordinal: previous + uint64(len(ids))}
 	step := checkpoint.Advance{Position: position, Sequence: position.Ordinal, PreviousSequence: previous}
