@@ -42,7 +42,7 @@ func (e *ConfigError) Error() string { return e.Err.Error() }
 func (e *ConfigError) Unwrap() error { return e.Err }
 
 // ErrReleaseRefused says that Postgres has refused the logical message of a release, and that this is reported.
-var ErrReleaseRefused = errors.New("Postgres refuses the relay's logical message")
+var ErrReleaseRefused = errors.New("events that waited behind a parked one can't be published")
 
 // ErrPostponed says that a table can't be read now, so its pending rows are left to a later backfill. It occurs only if the
 // relay has several outbox tables.
