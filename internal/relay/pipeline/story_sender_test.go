@@ -162,6 +162,10 @@ func (s *sender) PassedOver(_ context.Context, index uint64, _ pglogrepl.LSN) er
 }
 
 func (s *sender) Flush() {
+	// A reader that a timer has woken must not write unanswered: the race detector sees no order between it and the last step.
+	if len(s.buffered) == 0 {
+		return
+	}
 	s.unanswered = append(s.unanswered, s.buffered...)
 	s.buffered = nil
 }
