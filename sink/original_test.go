@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 	"testing"
 	"time"
@@ -121,18 +122,20 @@ func TestOriginalIsFoundAcrossACluster(t *testing.T) {
 // READY and SINGLE have three replicas and one.
 func startClusterWithLeaves(t *testing.T, binary string) (urls []string) {
 	t.Helper()
-	const domain = `jetstream: {domain: hub, store_dir: "` + testenv.StoreDir + "\"}\n" + testenv.NoRoutePool
+	// Each server chooses its port for leaf nodes. Giving it one would take a restart, in the middle of the first election.
+	const config = `jetstream: {domain: hub, store_dir: "` + testenv.StoreDir + `"}
+leafnodes: {listen: "127.0.0.1:-1", no_advertise: true}
+` + testenv.NoRoutePool
+	listening := regexp.MustCompile(`Listening for leafnode connections on (\S+)\n`)
 	var leaves []string
-	for i, node := range testenv.ConfiguredNATS(t, binary, 3, domain) {
+	for i, node := range testenv.ConfiguredNATS(t, binary, 3, config) {
 		urls = append(urls, node.URL())
 		if i == 0 {
 			continue
 		}
-		port := testenv.FreePort(t)
-		node.Terminate()
-		node.Configure(fmt.Sprintf("%sleafnodes: {listen: \"127.0.0.1:%d\", no_advertise: true}\n", domain, port))
-		node.Start()
-		remote := fmt.Sprintf("leafnodes: {reconnect: \"200ms\", remotes: [{url: \"nats://127.0.0.1:%d\"}]}\n", port)
+		testenv.Eventually(t, "the port for leaf nodes", func() bool { return listening.MatchString(node.Logs()) })
+		address := listening.FindStringSubmatch(node.Logs())[1]
+		remote := fmt.Sprintf("leafnodes: {reconnect: \"200ms\", remotes: [{url: \"nats://%s\"}]}\n", address)
 		leaves = append(leaves, testenv.NATS(t, testenv.NATSOptions{NoJetStream: true, Edit: func(o *server.Options) {
 			if err := o.ProcessConfigString(fmt.Sprintf("server_name: leaf%d\n%s", i, remote)); err != nil {
 				t.Fatal(err)

@@ -42,6 +42,9 @@ func awaitPlacement(t *testing.T, client *Client, replicas int) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err := client.js.CreateStream(ctx, jetstream.StreamConfig{Name: "READY", Replicas: replicas})
+		if err != nil {
+			t.Log(err)
+		}
 		return err == nil
 	})
 }
