@@ -186,9 +186,13 @@ func findRewind(ctx context.Context, e *endpoints.Conns, stream sink.Stream, cp 
 // mayHaveRowsToSend reports whether a message after the sequence was made from a row, and some row is left that can take its place.
 // It only foresees the usual case, in which a cleanup has deleted all rows. The refill itself stops if it finds none that it can send.
 func mayHaveRowsToSend(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint, after uint64) (bool, error) {
+	// The rows of an unfinished refill aren't in the list of recent messages.
+	if checkpoint.IsRefilling(cp) {
+		return true, nil
+	}
 	ids, err := e.DB.Store.ListRecentIDsAfter(ctx, after, record.RefillPage)
-	// The rows of an unfinished refill aren't in this list. With several tables, an id may still have its table's former name.
-	if err != nil || len(ids) == 0 || checkpoint.IsRefilling(cp) || e.DB.Table.Several() {
+	// With several tables, an id may still have its table's former name.
+	if err != nil || len(ids) == 0 || e.DB.Table.Several() {
 		return len(ids) > 0, err
 	}
 	stored, err := e.DB.Store.ListRecent(ctx, after, record.RefillPage)

@@ -298,6 +298,31 @@ func TestRefillFillsSequencesWithRowsOfAnEarlierCut(t *testing.T) {
 	}
 }
 
+// The second cut takes only an event without a row. One cut that took all of them wouldn't stop the relay, either.
+func TestRefillGoesOnAfterACutOfAnEmittedEvent(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	f := &forgetful{bundle: setupFresh(t)}
+	r := f.streaming()
+	ids := f.recordEvents(func() []string { return f.insert(1) })
+	f.save()
+	beforeEmitted := f.saved
+	f.recordEvents(func() []string { return []string{f.emitOne(`'{}'`)} })
+	f.save()
+	lost := f.recordEvents(func() []string { return f.insert(2) })
+	requireLeaves(t, r)
+	f.cutPower()
+	r = f.start(f.newEventGate(0).setting)
+	r.WaitLog("the broker forgot messages")
+	r.Kill()
+
+	f.saved = beforeEmitted
+	f.cutPower()
+	f.streaming().WaitLog(refillEnds)
+	f.requireEvents(slices.Concat(ids, ids, lost))
+}
+
 // JetStream's duplicate window is too short to hide a repeat.
 func TestRefillFindsItsUnrecordedMessages(t *testing.T) {
 	testenv.CI(t)
