@@ -9,6 +9,7 @@ import (
 
 	"outbox-relay/checkpoint/provenance"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/checkpoint/tableset"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/internal/recovery"
@@ -101,7 +102,7 @@ func (l lineage) isFromTwin(m window.Message) bool {
 
 // hasFoundPublisher reports whether matching has found messages that no failover or restore of this outbox explains. Those on
 // other subjects count only in a work queue, where nothing but a sequence remains of them.
-func (l lineage) hasFoundPublisher(found window.Found, removesConsumed bool) bool {
-	return found.Lost > 0 && !l.MayHaveGoneBack(found.Unmatched) || found.Others.Messages > 0 && removesConsumed ||
+func (l lineage) hasFoundPublisher(found window.Found, change tableset.Change, removesConsumed bool) bool {
+	return found.Lost > 0 && !l.explainsLeftOver(found, change) || found.Others.Messages > 0 && removesConsumed ||
 		slices.ContainsFunc(found.Unmatched, func(m window.Message) bool { return !l.isFromTwin(m) })
 }

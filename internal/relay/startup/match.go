@@ -108,7 +108,7 @@ func matchAfterCheckpoint(ctx context.Context, e *endpoints.Conns, p preparation
 		return matching{}, explainAmbiguous(ctx, e, m.checkpoint, err)
 	}
 
-	if a.lineage.hasFoundPublisher(m.found, e.Stream.RemovesConsumed) {
+	if a.lineage.hasFoundPublisher(m.found, change, e.Stream.RemovesConsumed) {
 		if err := facts.NotePublisher(ctx, m.checkpoint.Sequence, e.Stream.Last); err != nil {
 			return matching{}, err
 		}

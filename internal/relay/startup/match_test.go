@@ -110,9 +110,25 @@ func TestLineage(t *testing.T) {
 	} {
 		l := same
 		c.change(&l)
-		got := [3]bool{l.isFromOtherOutbox(c.message), l.isFromTwin(c.message), l.hasFoundPublisher(unmatched(c.message), false)}
+		got := [3]bool{l.isFromOtherOutbox(c.message), l.isFromTwin(c.message), l.hasFoundPublisher(unmatched(c.message), tableset.Change{}, false)}
 		if want := [3]bool{c.isOther, c.isTwin, c.isPublisher}; got != want {
 			t.Errorf("%s: other outbox, twin and publisher are %v, want %v", name, got, want)
+		}
+	}
+}
+
+func TestConsumedMessageIsUndoneOrAnotherPublishers(t *testing.T) {
+	for name, c := range map[string]struct {
+		database    restore.Database
+		isPublisher bool
+	}{
+		"Postgres ran all the time":       {restore.Database{}, true},
+		"after a restart":                 {restore.Database{HasRestarted: true}, false},
+		"after a restart, with strangers": {restore.Database{HasRestarted: true, ExpectsOthers: true}, true},
+	} {
+		l := lineage{Database: c.database}
+		if got := l.hasFoundPublisher(window.Found{Lost: 1}, tableset.Change{}, true); got != c.isPublisher {
+			t.Errorf("%s: another publisher is found: %t, want %t", name, got, c.isPublisher)
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint/provenance"
+	"outbox-relay/checkpoint/tableset"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
@@ -160,14 +161,26 @@ func countMessages(messages []window.Message) (count int) {
 	return count
 }
 
-// recordLeftOver looks for undone events among the messages that match no event of the slot, and records them. matchErr is the error of
-// that matching, or nil.
-func (l lineage) recordLeftOver(ctx context.Context, e *endpoints.Conns, found window.Found, matchErr error) error {
-	if change := e.DB.Tables.Change(); l.hasMissed || change.Events || change.Messages {
+// comparedWithSlot returns the lineage for judging messages that match no event of the slot.
+func (l lineage) comparedWithSlot(change tableset.Change) lineage {
+	if l.hasMissed || change.Events || change.Messages {
 		l.Slot = restore.NotComparable
 	} else {
 		l.Slot = restore.NotInSlot
 	}
+	return l
+}
+
+// explainsLeftOver reports whether a failover or restore can explain the messages that match no event. It judges consumed ones as
+// recordLeftOver does, so that none is reported both as undone and as another publisher's.
+func (l lineage) explainsLeftOver(found window.Found, change tableset.Change) bool {
+	return l.MayHaveGoneBack(found.Unmatched) || found.Lost > 0 && l.comparedWithSlot(change).HasGoneBack([]window.Message{{Gone: true}})
+}
+
+// recordLeftOver looks for undone events among the messages that match no event of the slot, and records them. matchErr is the error of
+// that matching, or nil.
+func (l lineage) recordLeftOver(ctx context.Context, e *endpoints.Conns, found window.Found, matchErr error) error {
+	l = l.comparedWithSlot(e.DB.Tables.Change())
 	consumed := found.Lost
 	// The stream has had more messages than the slot has events, and no other publisher is known. So the database may have lost the extra
 	// events.

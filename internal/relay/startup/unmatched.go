@@ -70,8 +70,12 @@ func judgeUnmatched(found window.Found, f unmatchedFacts) ([]window.Message, unm
 // reportUnmatched reports the messages that belong to no event, except those that recordUndone has reported. It returns whether
 // they count as foreign, so that gone messages can't be attributed to events any more.
 func (l lineage) reportUnmatched(e *endpoints.Conns, found window.Found, isFromTable bool) (isForeign bool) {
-	messages, cause := judgeUnmatched(found, unmatchedFacts{hasFailedOver: l.hasFailedOver(), hasEvidenceOfRestore: l.MayHaveGoneBack(found.Unmatched),
-		isFromTable: isFromTable, deletesRows: e.DB.Table.Mode == outbox.Delete})
+	messages, cause := judgeUnmatched(found, unmatchedFacts{
+		hasFailedOver:        l.hasFailedOver(),
+		hasEvidenceOfRestore: l.explainsLeftOver(found, e.DB.Tables.Change()),
+		isFromTable:          isFromTable,
+		deletesRows:          e.DB.Table.Mode == outbox.Delete,
+	})
 	n := len(messages) + found.Lost
 	switch cause {
 	case noUnmatched:
